@@ -10,7 +10,7 @@ from typing import Any
 
 from dlm.node.service import DlmService
 from vsync.service import Service
-from vsync.types import ClusterConfig
+from vsync.types.views import ClusterConfig
 
 __all__ = ["service"]
 

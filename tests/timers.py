@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from tests.waiting import until
-from vsync.presets import CALM
-from vsync.settings import Settings
 from vsync.testing.local_cluster import KEEP_LEASES, LocalCluster
+from vsync.types.presets import CALM
+from vsync.types.settings import Settings
 
 CALM_MS = {"token_ms": CALM.token_ms, "lease_ms": CALM.lease_ms}
 

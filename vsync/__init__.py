@@ -58,7 +58,7 @@ if TYPE_CHECKING:
     from vsync.runtime.node import Node
     from vsync.transport.cluster_key import ClusterKey, load_key
     from vsync.transport.config import TransportConfig
-    from vsync.types import ClusterConfig, Peer, Timing
+    from vsync.types.views import ClusterConfig, Peer, Timing
 
 __version__ = "0.7.0.dev0"
 
@@ -78,7 +78,7 @@ _HOME = {
     "AsyncReplica": "vsync.replication.aio",
     "AsyncReplicatedDict": "vsync.replication.async_dictionary",
     "Client": "vsync.client.client",
-    "ClusterConfig": "vsync.types",
+    "ClusterConfig": "vsync.types.views",
     "ClusterKey": "vsync.transport.cluster_key",
     "ClusterView": "vsync.client.events",
     "Group": "vsync.client.group",
@@ -88,11 +88,11 @@ _HOME = {
     "Node": "vsync.runtime.node",
     "NodeLife": "vsync.client.events",
     "Part": "vsync.client.events",
-    "Peer": "vsync.types",
+    "Peer": "vsync.types.views",
     "Process": "vsync.client.events",
     "Replica": "vsync.replication.replica",
     "ReplicatedDict": "vsync.replication.dictionary",
-    "Timing": "vsync.timing",
+    "Timing": "vsync.types.timing",
     "TransportConfig": "vsync.transport.config",
     "View": "vsync.client.events",
     "connect": "vsync.client.planned_restart",

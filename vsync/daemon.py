@@ -52,12 +52,12 @@ from vsync.ipc.portability import require_gil, require_linux
 from vsync.keystore.folder import Folder, StoredNode
 from vsync.keystore.wishes import FILE as WISHES_FILE
 from vsync.keystore.wishes import Wishes
+from vsync.lifecycle import Command, HostState, Names, decide
 from vsync.runtime.process_setup import set_up_process
 from vsync.runtime.reload import reload, reload_log_settings
 from vsync.runtime.state_directory import record_of
 from vsync.runtime.systemd import Systemd
 from vsync.runtime.thread import LaunchSettings, NodeThread
-from vsync.status.lifecycle import Command, HostState, Names, decide
 from vsync.transport.address import may_be_elsewhere
 from vsync.transport.host_names import HostNames
 

@@ -31,7 +31,7 @@ from vsync.helpers.habits import LateCommands, url_option, with_habits
 from vsync.helpers.option_types import time_type
 from vsync.helpers.text import dlm_command
 from vsync.helpers.text_table import any_text, say
-from vsync.status.recipes import JOB
+from vsync.types.status.recipes import JOB
 
 NO_QUORUM, UNREACHABLE = 3, 4
 

@@ -21,7 +21,7 @@ from vsync.helpers.habits import url_option
 from vsync.helpers.option_types import for_click, whole
 from vsync.helpers.text import one_line
 from vsync.helpers.text_table import say
-from vsync.node_list import MAX_NODE
+from vsync.types.node_list import MAX_NODE
 
 WARNING = """\
 Node {name} (id {node}) counts as down once you confirm, and its locks can then be granted to other nodes.

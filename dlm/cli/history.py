@@ -21,7 +21,7 @@ from dlm.types.names import name_bytes, name_text
 from vsync.helpers.habits import url_option
 from vsync.helpers.option_types import MAX_COUNT
 from vsync.helpers.text_table import say
-from vsync.status.recipes import MAX_PERMITS, SEMAPHORE, gate_of
+from vsync.types.status.recipes import MAX_PERMITS, SEMAPHORE, gate_of
 
 COLUMNS = ("POSITION", "AGO", "EVENT", "NODE", "PID", "PROGRAM", "MODE", "FENCE", "REMARK")
 WORDS = {"shared": "replicated"}  #: for people, who take "shared" for the lock mode

@@ -14,7 +14,7 @@ from dlm.recipes.term import LEADER_HEAD
 from dlm.session.flows import run
 from dlm.types.names import name_text
 from vsync.helpers.text import as_word
-from vsync.status.recipes import COUNTER, ELECTION, JOB, SEMAPHORE, gate_of
+from vsync.types.status.recipes import COUNTER, ELECTION, JOB, SEMAPHORE, gate_of
 
 _WAITS = {
     ELECTION: "is a standby candidate",

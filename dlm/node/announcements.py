@@ -12,7 +12,7 @@ from dlm.replication.saved_goodbyes import GOODBYE_ASIDE, GoodbyeReport
 from dlm.replication.saved_table import SAVED_ASIDE
 from dlm.replication.surviving_state import NOTHING, StateSummary, summary_if_installed
 from dlm.table.messages import TAG
-from vsync.types import NO_RING, View
+from vsync.types.views import NO_RING, View
 
 #: In the commit token, and always empty. Release 0.6.0 applies older rules of the table if a member omits it.
 RULES_ASIDE = 0x800 | TAG

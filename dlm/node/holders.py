@@ -13,7 +13,7 @@ from dlm.table.messages import split_key
 from dlm.table.names.packing import contents
 from dlm.table.table import Table
 from vsync.service import Credentials
-from vsync.status.rows import LockRow
+from vsync.types.status.rows import LockRow
 
 MAX_NAMED = 3  #: holders in one refusal
 MAX_SCANNED = 256  #: locks of one name, because all of its waiters may time out together

@@ -17,8 +17,8 @@ from dlm.replication.lease import leases_of
 from dlm.table.lockspace_options import ANSWERS, Options
 from vsync.helpers.text import as_word, duration, shell_words
 from vsync.quorum.counted_node_list import node_list_of
-from vsync.status.locks import ServiceFinding
-from vsync.status.problem import Problem
+from vsync.types.status.locks import ServiceFinding
+from vsync.types.status.problem import Problem
 
 if TYPE_CHECKING:
     from dlm.node.node import LockNode

@@ -16,7 +16,7 @@ from dlm.replication.forecast import Forecast
 from dlm.replication.remote_holders import wait_for_remote
 from dlm.replication.surviving_state import decide_view, summaries_of
 from dlm.table.messages import Message, is_forced_release, released_space
-from vsync.types import NO_RING, Member, View
+from vsync.types.views import NO_RING, Member, View
 
 
 class OrderedInputs:

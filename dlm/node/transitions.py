@@ -33,7 +33,7 @@ from dlm.replication.surviving_state import (
 from dlm.table import bodies, budget
 from dlm.table.messages import Message, keys_of
 from dlm.table.table import Table
-from vsync.types import NO_RING, View
+from vsync.types.views import NO_RING, View
 
 TRANSFERS = 3  #: corrupt transfers in a row after which this node stops asking for another view
 

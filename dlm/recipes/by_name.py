@@ -1,6 +1,6 @@
 """What a name means to people: a lock, or a recipe whose locks have names that are derived from its own.
 
-Commands, test clusters and ``break_lock`` all resolve names here. ``vsync.status.recipes`` tells a recipe's lock
+Commands, test clusters and ``break_lock`` all resolve names here. ``vsync.types.status.recipes`` tells a recipe's lock
 from a plain one with a similar name.
 """
 
@@ -18,8 +18,8 @@ from dlm.session.core.dialer import RETRY_S
 from dlm.session.lock_client import LockClient
 from dlm.types.locks import Holder, LockInfo, Mode
 from dlm.types.names import NO_NAMES, name_bytes, name_text
-from vsync.status import recipes
-from vsync.status.recipes import COUNTER, JOB, SEMAPHORE, gate_of, recipe_of, stored_for
+from vsync.types.status import recipes
+from vsync.types.status.recipes import COUNTER, JOB, SEMAPHORE, gate_of, recipe_of, stored_for
 
 LOCK = "lock"
 AMBIGUOUS = "ambiguous"

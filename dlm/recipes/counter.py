@@ -27,7 +27,7 @@ from dlm.types.locks import Flag, Mode
 from dlm.types.names import name_bytes, name_text
 from vsync.errors import RequestFailed
 from vsync.ipc.reply import Reply
-from vsync.status.recipes import COUNTER
+from vsync.types.status.recipes import COUNTER
 
 SUFFIX = b"/counter"
 #: How long ``count`` is repeated while the lock is held. Callers that all queued for the lock would keep it held,

@@ -42,7 +42,7 @@ from dlm.types.periods import (
     time_text,
 )
 from vsync.helpers.text import one_line
-from vsync.status.recipes import JOB
+from vsync.types.status.recipes import JOB
 
 F = TypeVar("F", bound=Callable[..., Any])
 

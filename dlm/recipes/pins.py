@@ -19,7 +19,7 @@ from dlm.session.lock_client import LockClient
 from dlm.session.session import Session
 from dlm.types.locks import Mode
 from vsync.ipc.reply import Signal
-from vsync.status.recipes import GROUP, stored_for
+from vsync.types.status.recipes import GROUP, stored_for
 
 R = TypeVar("R")
 

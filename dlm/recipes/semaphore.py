@@ -36,7 +36,7 @@ from dlm.session.session import Session
 from dlm.types.locks import LockInfo, Mode
 from dlm.types.names import name_text
 from vsync.errors import RequestFailed
-from vsync.status.recipes import gate_of, permits_of
+from vsync.types.status.recipes import gate_of, permits_of
 
 
 class PermitBase(AnyHandle, Generic[H]):

@@ -15,7 +15,7 @@ from typing import NamedTuple
 from dlm.replication.surviving_state import HeldMessage
 from dlm.table.budget import ITEM_COST, UNLIMITED
 from dlm.table.messages import Message
-from vsync.types import Member, RingId, View
+from vsync.types.views import Member, RingId, View
 
 PORTION = 256 * ITEM_COST  #: more than a background job gets, because clients wait for it
 INPUT_COST = 8 * ITEM_COST

@@ -16,7 +16,7 @@ from dlm.replication.saved_table import saved_summaries
 from dlm.replication.surviving_state import HeldMessage, decide_view, ended_members
 from dlm.table.members import Membership
 from dlm.table.messages import Kind, Message
-from vsync.types import NO_RING, Member, RingId, View
+from vsync.types.views import NO_RING, Member, RingId, View
 
 
 @dataclass(slots=True)

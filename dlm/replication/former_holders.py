@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from dlm.replication.lease import Lease
 from dlm.table.bodies import Cause
 from dlm.table.messages import Message, prefix_of, released_space
-from vsync.types import Member, View
+from vsync.types.views import Member, View
 
 __all__ = ["Cause", "FormerHolders", "cause_of"]
 

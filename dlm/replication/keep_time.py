@@ -21,7 +21,7 @@ from vsync.helpers.shapes import COUNT, unpacked
 from vsync.quorum.counted_node_list import node_list_of
 from vsync.quorum.policy import newest_primary
 from vsync.service import Host
-from vsync.types import NO_RING, View
+from vsync.types.views import NO_RING, View
 
 KEEP_ASIDE = 0x900 | TAG
 WHY = "the lock table started empty, and kept locks may still be held"

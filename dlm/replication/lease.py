@@ -32,7 +32,7 @@ from dlm.table.messages import TAG
 from vsync.quorum.counted_node_list import node_list_of
 from vsync.quorum.policy import newest_primary
 from vsync.service import Host
-from vsync.types import Entry, Member, RingId, View
+from vsync.types.views import Entry, Member, RingId, View
 
 DRIFT = (101, 99)  #: clocks may drift by 1 % in either direction: L·(1+ρ)/(1−ρ)
 COLD_START = "the cluster has just started, and earlier locks may still be held"

@@ -16,7 +16,7 @@ from dlm.table.effects import Effects
 from dlm.table.messages import Kind, Message
 from dlm.table.names.directory import DirectoryEntry
 from dlm.table.table import Table
-from vsync.types import Member, RingId
+from vsync.types.views import Member, RingId
 
 OLDEST = 3  #: of the file. Its views do not say which members know the present rules, as none does
 _OLD_FORMAT = 2  #: of a snapshot

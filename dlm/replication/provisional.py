@@ -16,7 +16,7 @@ import msgpack
 from dlm.table.messages import TAG
 from vsync.helpers.shapes import PAIR, unpacked
 from vsync.quorum.policy import PolicyFlags, eligible, newest_primary
-from vsync.types import NO_RING, Entry, RingId, View
+from vsync.types.views import NO_RING, Entry, RingId, View
 
 #: In the commit token: this member knows provisional tables, and has a keep time. It is empty or a ``Provisional``.
 PROVISIONAL_ASIDE = 0xF00 | TAG

@@ -17,7 +17,7 @@ from dlm.replication.surviving_state import ViewDecision, decide_view
 from dlm.table import bodies
 from dlm.table.messages import Kind
 from vsync.service import Host
-from vsync.types import View
+from vsync.types.views import View
 
 _LOCKSPACE_CHANGES = frozenset({
     Kind.SPACE_CREATE, Kind.SPACE_SET, Kind.SPACE_SET_IN_VIEW, Kind.SPACE_RELEASE, Kind.SPACE_RELEASE_IN_VIEW,

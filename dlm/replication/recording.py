@@ -35,10 +35,10 @@ from dlm.table.names.history import Event
 from dlm.table.snapshot import Damage
 from vsync.errors import RecordingError
 from vsync.helpers.shapes import fits, unpacked
-from vsync.node_list import NodeList
 from vsync.quorum.counted_node_list import node_list_of
 from vsync.store.copies import Announcement
-from vsync.types import NO_RING, Entry, Member, QuorumResult, RingId, View
+from vsync.types.node_list import NodeList
+from vsync.types.views import NO_RING, Entry, Member, QuorumResult, RingId, View
 
 MAGIC = b"dlmrec"
 VERSION = 5

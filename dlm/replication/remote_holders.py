@@ -10,7 +10,7 @@ from __future__ import annotations
 from dlm.replication.lease import Lease, stretched
 from dlm.replication.surviving_state import ViewDecision
 from dlm.table.messages import TAG
-from vsync.types import View
+from vsync.types.views import View
 
 REMOTE_ASIDE = 0x300 | TAG
 _BYTES = 4  # a lease is an hour at most

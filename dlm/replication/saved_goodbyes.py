@@ -18,7 +18,7 @@ import msgpack
 
 from dlm.table.messages import TAG
 from vsync.helpers.shapes import COUNT, PAIR, unpacked
-from vsync.types import NO_RING, RingId, View
+from vsync.types.views import NO_RING, RingId, View
 
 GOODBYE_ASIDE = 0x1600 | TAG  #: In the commit token: a ``GoodbyeReport``.
 

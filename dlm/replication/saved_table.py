@@ -19,7 +19,7 @@ from dlm.table.snapshot import Damage, StateCopy, StateReader
 from dlm.table.table import Table
 from vsync.helpers.shapes import COUNT, PAIR, unpacked
 from vsync.quorum.policy import eligible
-from vsync.types import RingId, View
+from vsync.types.views import RingId, View
 
 #: In the commit token: this member knows saved tables and the message STOP. It is empty or has a ``SavedSummary``.
 SAVED_ASIDE = 0xE00 | TAG

@@ -29,7 +29,7 @@ from dlm.table.messages import Kind, Message, encode
 from dlm.table.snapshot import Damage, NoteFor, StateCopy, StateReader
 from dlm.table.table import Table
 from vsync.helpers.shapes import fits
-from vsync.types import Member, RingId
+from vsync.types.views import Member, RingId
 
 CHUNK_SIZE = 16 * 1024  #: bytes in one message, about
 STEP = 128 * ITEM_COST  #: units (``dlm.table.budget``) that the donor writes in one turn

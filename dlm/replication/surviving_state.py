@@ -27,7 +27,7 @@ from vsync.helpers.shapes import PAIR, unpacked
 from vsync.quorum.manual import is_guest, was_guest
 from vsync.quorum.policy import PolicyFlags, newest_primary
 from vsync.store.copies import Choice, all_store, choose, doubt_of_saved
-from vsync.types import NO_RING, Entry, Member, RingId, View
+from vsync.types.views import NO_RING, Entry, Member, RingId, View
 
 NOTHING = 1 << 62  #: a position that no state reaches: this member can replay nothing
 _NO_FACTS = Choice()

@@ -32,7 +32,7 @@ from dlm.table.messages import Kind, Message, encode
 from dlm.table.state import TableState
 from vsync.errors import Backpressure
 from vsync.service import Host
-from vsync.types import NO_RING, Member, RingId
+from vsync.types.views import NO_RING, Member, RingId
 
 NAMES = 128  #: names in one LOOK
 NAME_BYTES = 8192  #: about how long they may be together

@@ -36,7 +36,7 @@ from dlm.table.members import Membership
 from dlm.table.messages import prefix_of
 from dlm.table.names.directory import DirectoryEntry, Placement
 from dlm.table.names.sharded import MAX_PLAIN, ShardedDict, sharded
-from vsync.types import Member
+from vsync.types.views import Member
 
 EVERYWHERE = "*"  #: all lockspaces
 _EVERYWHERE = prefix_of(EVERYWHERE)

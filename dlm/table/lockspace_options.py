@@ -16,8 +16,8 @@ from typing import Any, NamedTuple
 from dlm.arguments import MAX_DELAY_MS, MAX_SPACE_NAME, MAX_VALUE_LIMIT, PERMISSIONS, VALUE_LIMIT, BadArgument
 from dlm.table.protocol import MAX_SPACES
 from vsync.config.table import Section
-from vsync.settings import ANSWERS
-from vsync.types import ClusterConfig
+from vsync.types.settings import ANSWERS
+from vsync.types.views import ClusterConfig
 
 __all__ = [
     "ANSWERS", "DELAY", "FENCING", "MAX_DELAY_MS", "PLAIN", "RECOVERY", "SECTION", "Changes", "Configured",

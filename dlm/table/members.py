@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from vsync.types import RingId
+from vsync.types.views import RingId
 
 
 class Membership:

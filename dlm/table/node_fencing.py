@@ -8,7 +8,7 @@ from dlm.table import bodies
 from dlm.table.effects import Effects
 from dlm.table.members import Membership
 from dlm.table.state import TableState
-from vsync.types import Member
+from vsync.types.views import Member
 
 
 class FenceAttempt(NamedTuple):

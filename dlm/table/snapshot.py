@@ -32,7 +32,7 @@ from dlm.table.names.directory import DirectoryEntry, Placement
 from dlm.table.names.history import RollingChecksum
 from dlm.table.names.sharded import ShardedDict
 from dlm.table.state import TableState
-from vsync.types import RingId
+from vsync.types.views import RingId
 
 MODULUS = 1 << 64
 

@@ -10,7 +10,7 @@ from dlm.modes import COMPATIBLE
 from dlm.types.names import NO_NAMES, name_text
 from dlm.types.rows import Row, frozen_row
 from vsync.helpers.text import as_word, process_at, process_text
-from vsync.status.recipes import ANCHOR_SESSION
+from vsync.types.status.recipes import ANCHOR_SESSION
 
 PIN_TEXT, ANCHOR_TEXT = "the pin of a stored value", "the anchor of a semaphore"
 

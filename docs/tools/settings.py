@@ -10,7 +10,7 @@ from pathlib import Path
 
 from dlm.node.failures.fence_agent_config import SECOND, Agent
 from vsync.config.file import DaemonConfig
-from vsync.types import QuorumConfig, Timing
+from vsync.types.views import QuorumConfig, Timing
 
 
 def defaults() -> dict[str, dict[str, object]]:

@@ -12,7 +12,7 @@ from tests.corosync.settings import KEY, NODES
 from tests.timers import timers
 from vsync.transport.corosync import attendant
 from vsync.transport.corosync.transport import CorosyncTransport
-from vsync.types import ClusterConfig, Peer
+from vsync.types.views import ClusterConfig, Peer
 
 
 class Hosts:

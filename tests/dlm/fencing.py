@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Any, NamedTuple
 
 from tests.dlm.bus import Bus, Node
-from vsync.types import ClusterConfig, QuorumConfig
+from vsync.types.views import ClusterConfig, QuorumConfig
 
 SECOND = 1_000_000
 Result = tuple[int, int | None, bytes]  #: after how many µs, exit code, output

@@ -5,7 +5,7 @@ from __future__ import annotations
 from types import SimpleNamespace
 from typing import Any
 
-from vsync.types import Member, RingId
+from vsync.types.views import Member, RingId
 
 OLD, NEW = RingId(10, 1), RingId(13, 1)
 A, B, C = (Member(node, 1) for node in (1, 2, 3))

@@ -17,7 +17,7 @@ from dlm.table.lockspace_options import FENCING, PLAIN, RECOVERY, Options
 from dlm.table.lockspaces import CREATE
 from dlm.table.messages import TAG, Kind, Message, key_of
 from dlm.table.table import Effects, Membership, SendContents, Table
-from vsync.types import Entry, Member, QuorumResult, RingId, View
+from vsync.types.views import Entry, Member, QuorumResult, RingId, View
 
 NODES = (1, 2, 3)
 FLAGS = (0, 0, 0, VALBLK, VALBLK, NOQUEUE, NOTIFY, PERSISTENT, NOORDER, HEADQUE)

@@ -28,7 +28,7 @@ from dlm.replication.surviving_state import StateSummary, ViewDecision, decide_v
 from dlm.table.messages import TAG
 from vsync.core.saved_state import Stamp, UnusableFile, content_of, file_pieces
 from vsync.quorum.policy import evaluate
-from vsync.types import NO_RING, Entry, Member, RingId, View
+from vsync.types.views import NO_RING, Entry, Member, RingId, View
 
 __all__ = ["LOST", "OUTDATED", "PROGRESS_RULES", "RULES", "Faults", "Model", "Result"]
 

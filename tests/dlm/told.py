@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import Any
 
 from tests.dlm.bus import Bus
-from vsync.types import ClusterConfig
+from vsync.types.views import ClusterConfig
 
 __all__ = ["Told", "done", "stable"]
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from tests.dlm.bus import Bus
-from vsync.types import ClusterConfig, QuorumConfig
+from vsync.types.views import ClusterConfig, QuorumConfig
 
 
 class TwoNodes(Bus):

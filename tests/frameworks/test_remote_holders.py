@@ -34,7 +34,7 @@ from tests.live.arena import needs_network
 from tests.waiting import until
 from vsync.helpers.clock import boot_us
 from vsync.ipc.remote.key_changes import certificate_of, new_pem
-from vsync.settings import Settings
+from vsync.types.settings import Settings
 
 pytestmark = [pytest.mark.live, pytest.mark.timing, needs_network]
 

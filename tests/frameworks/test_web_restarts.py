@@ -19,8 +19,8 @@ from tests.frameworks.pages import ROOT, lines, needs
 from tests.frameworks.web_requests import post
 from tests.timers import LiveCluster
 from tests.waiting import until
-from vsync.settings import Settings
 from vsync.testing.local_cluster import free_ports
+from vsync.types.settings import Settings
 
 pytestmark = [pytest.mark.long, pytest.mark.live, pytest.mark.alone, pytest.mark.timeout(900)]
 

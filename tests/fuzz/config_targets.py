@@ -21,10 +21,10 @@ from tests.fuzz.target import Target
 from vsync.config import file
 from vsync.core.core import Core
 from vsync.errors import ConfigError
-from vsync.node_list import NodeList
-from vsync.settings import Settings
 from vsync.transport import host_names
 from vsync.transport.cluster_key import ClusterKey, load_key
+from vsync.types.node_list import NodeList
+from vsync.types.settings import Settings
 
 SMALL = """
 [cluster]

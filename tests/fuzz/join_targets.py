@@ -27,10 +27,10 @@ from vsync.management.admission import admit, time_text
 from vsync.management.autopilot import greetings, rules
 from vsync.management.autopilot.greetings import Former, Founder, Founding, Newcomer, Running, Verdict
 from vsync.management.autopilot.seeker import Own, Pledge, Seeker
-from vsync.node_list import NodeList
 from vsync.quorum.due_votes import next_vote
 from vsync.quorum.node_changes import Change, Situation, changed
 from vsync.runtime.seeds import disk
+from vsync.types.node_list import NodeList
 
 FOUNDING = Founding((b"1", b"2"), StoredNode("sim", 1, managed_list(1, 1), b"", WITH_AUTOPILOT))
 

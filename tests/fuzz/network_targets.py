@@ -25,11 +25,8 @@ from tests.vsync.some_facts import FACTS
 from vsync.cli import render_facts
 from vsync.core.commit_entry import decode_payload
 from vsync.errors import FrameError
-from vsync.manual_membership import Proposal, Word
-from vsync.node_list import ADOPTING, NodeList
 from vsync.ring.state_record import StateRecord
 from vsync.runtime.overview import Overview
-from vsync.settings import Settings
 from vsync.transport import redundant, udp
 from vsync.transport.bundles import BUNDLE_MAGIC, encode_bundle
 from vsync.transport.cluster_key import ClusterKey
@@ -40,7 +37,10 @@ from vsync.transport.facts import FactExchange, encode_facts
 from vsync.transport.key_change import Fingerprints, Keys, encode_notice
 from vsync.transport.link_monitor import LinkTiming
 from vsync.transport.udp_encryption import Decryptor, Encryptor
-from vsync.types import Member, RingId
+from vsync.types.manual_membership import Proposal, Word
+from vsync.types.node_list import ADOPTING, NodeList
+from vsync.types.settings import Settings
+from vsync.types.views import Member, RingId
 from vsync.wire import call_frame, frames, membership_frames, report_frame, state_frame
 from vsync.wire.frames import HEADER_SIZE, FrameType, PacketFlag
 

@@ -23,13 +23,13 @@ from tests.fuzz.target import Target
 
 #: Functions whose branches guide the search. None of them may branch on a clock, or runs would not repeat.
 GUIDES = (
-    "vsync.wire", "vsync.ring", "vsync.quorum", "vsync.services", "vsync.core.commit_entry", "vsync.node_list",
-    "vsync.core.flight_recorder", "vsync.settings", "vsync.helpers.shapes", "vsync.ipc.framing.Decoder.next",
+    "vsync.wire", "vsync.ring", "vsync.quorum", "vsync.services", "vsync.core.commit_entry", "vsync.types.node_list",
+    "vsync.core.flight_recorder", "vsync.types.settings", "vsync.helpers.shapes", "vsync.ipc.framing.Decoder.next",
     "vsync.ipc.framing._decoded", "vsync.ipc.channel", "vsync.ipc.server.Server._frame",
     "vsync.transport.udp_encryption", "vsync.transport.cluster_key",
     "vsync.transport.redundant.RedundantLinks._link_frame", "vsync.runtime.record_file",
     "vsync.runtime.state_directory", "dlm.arguments", "dlm.table", "dlm.replication", "dlm.node",
-    "vsync.store", "vsync.config", "vsync.timing", "vsync.transport.config", "vsync.transport.bundles",
+    "vsync.store", "vsync.config", "vsync.types.timing", "vsync.transport.config", "vsync.transport.bundles",
     "vsync.transport.key_change.decode_notice", "vsync.transport.udp.UdpTransport._take",
     "vsync.transport.datagrams.pieces",
     "vsync.ipc.socket_channel.welcomed", "vsync.ipc.lease_page", "vsync.client.events", "dlm.idle_page",

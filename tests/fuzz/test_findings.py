@@ -17,10 +17,10 @@ from tests.fuzz.network_targets import RING
 from tests.fuzz.traffic import MANAGING, PEERS, ROOT, SECOND, Cluster, story
 from vsync.core.commit_entry import decode_payload
 from vsync.errors import RecordingError
-from vsync.node_list import NodeList
 from vsync.ring import State
 from vsync.ring.state_record import StateRecord
 from vsync.services.states import StateService
+from vsync.types.node_list import NodeList
 from vsync.wire.frames import HEADER_SIZE, MAX_RING_SEQ, MAX_U64, FrameType
 
 

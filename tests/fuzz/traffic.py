@@ -12,12 +12,12 @@ from dlm.node.service import DlmService
 from tests.fuzz.freezing import frozen
 from vsync.core.core import Core, Push, Reply
 from vsync.core.flight_recorder import Recorder
-from vsync.node_list import ADOPTING, DIGEST_BYTES
 from vsync.ring import LogEvent, Persist, Send
 from vsync.service import Credentials
 from vsync.services.status import MANAGEMENT_VERBS
-from vsync.timing import Timing
-from vsync.types import ClusterConfig, Peer
+from vsync.types.node_list import ADOPTING, DIGEST_BYTES
+from vsync.types.timing import Timing
+from vsync.types.views import ClusterConfig, Peer
 
 NAME = "fuzz"
 PEERS = tuple(Peer(node, f"n{node}", (f"127.0.0.1:{7400 + 10 * node}",)) for node in (1, 2, 3))

@@ -10,8 +10,8 @@ from dlm.node.service import DlmService
 from vsync.core.core import Core, Push, Reply
 from vsync.ring.outputs import Send, Stopped
 from vsync.service import Credentials
-from vsync.timing import Timing
-from vsync.types import ClusterConfig, Peer
+from vsync.types.timing import Timing
+from vsync.types.views import ClusterConfig, Peer
 from vsync.wire.frames import FrameType
 
 __all__ = ["Cores"]

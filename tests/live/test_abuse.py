@@ -19,7 +19,7 @@ from tests.timers import LiveCluster
 from tests.waiting import until
 from vsync.testing.local_cluster import free_ports
 from vsync.transport import MAX_FRAME
-from vsync.types import Member
+from vsync.types.views import Member
 from vsync.wire.frames import HEADER_SIZE, WIRE_VERSION, FrameType, cluster_tag, encode_header
 
 pytestmark = [pytest.mark.live, pytest.mark.long]

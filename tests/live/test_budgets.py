@@ -28,7 +28,7 @@ from tests.vsync.ring.harness import Talk
 from vsync.client.events import messages_of
 from vsync.client.group import Group
 from vsync.client.send_buffer import SendBuffer
-from vsync.timing import Timing
+from vsync.types.timing import Timing
 
 pytestmark = pytest.mark.long
 

@@ -16,8 +16,8 @@ from tests.lab.lock_bench.__main__ import main
 from tests.lab.lock_bench.load import clients as rows
 from tests.lab.lock_bench.load.crowd import Crowd, request
 from tests.live.strangers import as_nobody, first_frame
-from vsync import limits
 from vsync.runtime.process_setup import DESCRIPTORS
+from vsync.types import limits
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 

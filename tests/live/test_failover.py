@@ -21,7 +21,7 @@ from tests.live.helpers import counters, status, view_ids
 from tests.timers import LiveCluster
 from tests.waiting import until
 from vsync.helpers.clock import boot_us
-from vsync.types import Timing
+from vsync.types.views import Timing
 
 pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.alone]
 

@@ -13,7 +13,7 @@ import vsync
 from tests.waiting import until
 from vsync.testing.local_cluster import free_ports
 from vsync.transport.config import TRANSPORTS, TransportConfig
-from vsync.types import ClusterConfig, Peer
+from vsync.types.views import ClusterConfig, Peer
 
 pytestmark = pytest.mark.live
 
@@ -21,7 +21,7 @@ PROGRAM = """
 import os, sys, time
 import vsync
 from vsync.transport.config import TransportConfig
-from vsync.types import ClusterConfig, Peer
+from vsync.types.views import ClusterConfig, Peer
 
 kind, state, *ports = sys.argv[1:]
 peers = tuple(Peer(node, f"n{node}", (f"127.0.0.1:{port}",)) for node, port in enumerate(ports, 1))

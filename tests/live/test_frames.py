@@ -14,7 +14,7 @@ from tests.live.cores import Cores
 from tests.live.helpers import counters, status
 from tests.timers import LiveCluster
 from tests.waiting import until
-from vsync.types import Timing
+from vsync.types.views import Timing
 
 pytestmark = pytest.mark.long
 

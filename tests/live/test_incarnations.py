@@ -21,7 +21,7 @@ from vsync.testing.local_cluster import free_ports
 from vsync.testing.replay import rerun
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.config import TRANSPORTS, TransportConfig
-from vsync.types import ClusterConfig, Member, Peer
+from vsync.types.views import ClusterConfig, Member, Peer
 from vsync.wire.frames import MAX_U64, FrameType
 from vsync.wire.membership_frames import Join, encode_join
 

@@ -19,11 +19,11 @@ from tests.live.helpers import counters, log_lines, status, view_ids, works
 from tests.timers import LiveCluster
 from tests.waiting import until
 from vsync.cli import run
-from vsync.node_list import parse_address
 from vsync.testing.local_cluster import die_with_parent
 from vsync.transport.cluster_key import create_key_file
 from vsync.transport.udp import UdpTransport
 from vsync.transport.udp_encryption import CHANNEL_AT
+from vsync.types.node_list import parse_address
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 

@@ -16,7 +16,7 @@ from tests.lab.ring_bench.failover.cables import Cables, relays
 from tests.live.helpers import status, view_ids, works
 from tests.waiting import until
 from vsync.testing.local_cluster import LocalCluster
-from vsync.types import Timing
+from vsync.types.views import Timing
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 

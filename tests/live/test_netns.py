@@ -19,7 +19,7 @@ from vsync.client.events import Message
 from vsync.client.group import Group
 from vsync.errors import NotConnected
 from vsync.transport.config import TRANSPORTS
-from vsync.types import Timing
+from vsync.types.views import Timing
 
 MISSING = missing()
 pytestmark = [

@@ -1,4 +1,4 @@
-"""What real daemons reply has the keys and types of ``vsync.status``."""
+"""What real daemons reply has the keys and types of ``vsync.types.status``."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import pytest
 import dlm
 import vsync
 from tests.waiting import until
-from vsync.status import locks, node, rows
+from vsync.types.status import locks, node, rows
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 

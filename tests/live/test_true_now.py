@@ -5,7 +5,7 @@ from __future__ import annotations
 from dlm.node.service import DlmService
 from tests.live.cores import Cores
 from vsync.core.core import Core
-from vsync.types import ClusterConfig, Peer
+from vsync.types.views import ClusterConfig, Peer
 
 
 def test_a_refusal_is_shown_as_long_as_the_refused_process_speaks():

@@ -18,7 +18,7 @@ from tests.lab.ring_bench.failover.link_cut import watch_a_cut
 from tests.lab.ring_bench.failover.subject import CabledSubject, LocalSubject
 from tests.lab.ring_bench.failover.view_change import CABLE_FAULTS, FAULTS, Measured, measure, measure_cables
 from vsync.transport.config import TRANSPORTS
-from vsync.types import Timing
+from vsync.types.views import Timing
 
 pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing]
 

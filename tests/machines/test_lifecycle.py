@@ -11,7 +11,7 @@ import pytest
 
 from tests.machines.rig import MARKS, ROOT, Rig, eventually
 from vsync.keystore.folder import Folder
-from vsync.status.lifecycle import TABLE, Command, HostState
+from vsync.lifecycle import TABLE, Command, HostState
 
 pytestmark = [pytest.mark.long, *MARKS]
 

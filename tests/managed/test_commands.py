@@ -20,8 +20,8 @@ from tests.managed.hosts import Hosts
 from tests.waiting import until
 from vsync.keystore.folder import Folder
 from vsync.keystore.invitation import Invitation
-from vsync.settings import Settings
 from vsync.testing.local_cluster import LocalCluster
+from vsync.types.settings import Settings
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 

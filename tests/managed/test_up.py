@@ -11,7 +11,7 @@ import dlm
 from tests.managed.seeded import SeededHosts
 from tests.waiting import until
 from vsync.keystore.wishes import Wishes
-from vsync.settings import Settings
+from vsync.types.settings import Settings
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 

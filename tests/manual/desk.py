@@ -10,7 +10,7 @@ from tests.lab.ring.simulator.cluster import SimCluster
 from tests.lab.ring.simulator.host import SESSION
 from tests.lab.ring.simulator.options import quiet
 from tests.lab.ring.simulator.plugin import Plugin
-from vsync.types import QuorumConfig
+from vsync.types.views import QuorumConfig
 
 
 class Desk(Plugin):

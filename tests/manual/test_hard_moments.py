@@ -9,7 +9,7 @@ import pytest
 from tests.lab.ring.simulator.options import LinkOptions
 from tests.manual.desk import Desk
 from tests.vsync.scenarios.broken_paths import lose_the_next_packet
-from vsync.types import QuorumConfig
+from vsync.types.views import QuorumConfig
 
 SHARP = LinkOptions(cut_in_flight=True)
 

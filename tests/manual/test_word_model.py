@@ -18,13 +18,13 @@ import pytest
 
 from tests.lab.ring.mutants import Mutant
 from vsync.core.commit_entry import compose, decode_payload
-from vsync.manual_membership import PROPOSAL, Proposal, Word
-from vsync.node_list import NodeList, Peer
 from vsync.quorum import manual, manual_proposals
 from vsync.quorum.counted_node_list import assign_votes
 from vsync.quorum.policy import MemberFlags, evaluate, voter_set_of
 from vsync.ring.state_record import PendingView, StateRecord
-from vsync.types import NO_RING, ClusterConfig, Entry, Member, QuorumConfig, RingId
+from vsync.types.manual_membership import PROPOSAL, Proposal, Word
+from vsync.types.node_list import NodeList, Peer
+from vsync.types.views import NO_RING, ClusterConfig, Entry, Member, QuorumConfig, RingId
 
 ALL = (1, 2, 3)
 CONFIG = ClusterConfig("m", 1, tuple(Peer(n, f"n{n}", (f"h:{n}",)) for n in ALL), quorum=QuorumConfig("manual"))

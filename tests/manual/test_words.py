@@ -17,10 +17,10 @@ from tests.lab.ring.simulator.host import SESSION
 from tests.lab.ring.simulator.options import draw
 from tests.lab.ring.simulator.run import run
 from tests.manual.desk import Desk
-from vsync.manual_membership import PROPOSAL
-from vsync.node_list import Peer
 from vsync.quorum import manual
-from vsync.types import QuorumConfig
+from vsync.types.manual_membership import PROPOSAL
+from vsync.types.node_list import Peer
+from vsync.types.views import QuorumConfig
 
 
 def test_nothing_is_granted_until_the_dead_node_is_left_out():

@@ -32,7 +32,7 @@ from vsync.replication.importing.source import Source
 from vsync.ring.state_record import StateRecord
 from vsync.runtime.seeds.disk import Disk
 from vsync.runtime.state_directory import StateDirectory
-from vsync.types import ClusterConfig, Peer
+from vsync.types.views import ClusterConfig, Peer
 
 SNAPSHOTS = {
     "dict": "sample/dict",

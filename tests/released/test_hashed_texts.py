@@ -27,7 +27,7 @@ from vsync.replication.importing.proof import _marks
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.udp_encryption import _aead
 from vsync.transport.zmq_auth import Curve
-from vsync.types import RingId
+from vsync.types.views import RingId
 from vsync.wire.frames import cluster_tag
 
 KEY = ClusterKey(bytes(range(32)))

@@ -9,7 +9,7 @@ from vsync.config.file import DaemonConfig, load
 from vsync.config.plugins import load_services
 from vsync.config.table import Section
 from vsync.transport.cluster_key import create_key_file
-from vsync.types import QuorumConfig, Timing
+from vsync.types.views import QuorumConfig, Timing
 
 PAGE = Path(__file__).parents[2] / "docs/reference/settings.md"
 #: A table of each kind, so that the program asks for all of its keys.

@@ -71,11 +71,11 @@ TOP = {"testing", "cli", "demo"}
 #: No socket, clock, randomness, thread, file or process: the same inputs always give the same outputs.
 PURE = (
     "vsync.wire", "vsync.quorum", "vsync.store", "vsync.ring", "vsync.services", "vsync.core", "vsync.config.table",
-    "vsync.errors", "vsync.node_list", "vsync.service", "vsync.settings", "vsync.helpers.text", "vsync.timing",
-    "vsync.types", "vsync.limits", "vsync.helpers.shapes", "vsync.manual_membership", "vsync.health",
-    "vsync.status", "vsync.helpers.lately", "vsync.transport.quality.loss", "vsync.transport.quality.size_probe",
+    "vsync.errors", "vsync.types.node_list", "vsync.service", "vsync.types.settings", "vsync.helpers.text", "vsync.types.timing",
+    "vsync.types.views", "vsync.types.limits", "vsync.helpers.shapes", "vsync.types.manual_membership", "vsync.health",
+    "vsync.types.status", "vsync.helpers.lately", "vsync.transport.quality.loss", "vsync.transport.quality.size_probe",
     "vsync.transport.datagrams.pieces", "vsync.helpers.shared_words",
-    "vsync.ipc.remote.admission", "vsync.presets", "vsync.formats",
+    "vsync.ipc.remote.admission", "vsync.types.presets", "vsync.formats",
     "dlm.idle_page", "dlm.restart_limits", "dlm.keep_secrets", "vsync.ipc.remote.lease", "vsync.helpers.arguments",
     "dlm.passage", "dlm.permits",
     "dlm.modes", "dlm.types", "dlm.errors", "dlm.arguments", "dlm.table", "dlm.replication", "dlm.node",
@@ -89,7 +89,7 @@ FORBIDDEN_CALLS = {"open", "print", "input", "exec", "eval", "id", "hash"}
 
 
 def package_of(module: str) -> tuple[str, str]:
-    """``("dlm", "table")`` for ``dlm.table.grants.lock`` and ``("vsync", "types")`` for ``vsync.types``."""
+    """``("dlm", "table")`` for ``dlm.table.grants.lock`` and ``("vsync", "types")`` for ``vsync.types.views``."""
     distribution, _, rest = module.partition(".")
     return distribution, rest.partition(".")[0] or "__init__"
 

@@ -10,14 +10,14 @@ from dlm.node.facts.access import QUOTAS
 from dlm.node.locks.handles import LOCKS_PER_NAME
 from dlm.table.grants.pins import Purpose
 from dlm.table.protocol import MAX_PER_USER, MAX_SPACES
-from vsync import limits
 from vsync.ipc.room import OWN_DESCRIPTORS
 from vsync.ipc.server import MAX_UNSENT, PAUSE_UNSENT
 from vsync.runtime.process_setup import DESCRIPTORS
 from vsync.services.states.catalog import WRITERS_KEPT
 from vsync.services.states.quotas import LOW_ROOM
 from vsync.store.blocks import RESERVE_BYTES
-from vsync.types import MAX_MESSAGE
+from vsync.types import limits
+from vsync.types.views import MAX_MESSAGE
 
 PAGE = (Path(__file__).parents[2] / "docs" / "limits.md").read_text()
 
@@ -68,13 +68,13 @@ SIZES = {
     "Parties": ["dlm.passage:MAX_PARTIES"],
     "Identity": ["dlm.recipes.election:MAX_IDENTITY"],
     "Period": ["dlm.types.periods:LONGEST_S/86400"],
-    "Message": ["vsync.types:MAX_MESSAGE/1048576"],
+    "Message": ["vsync.types.views:MAX_MESSAGE/1048576"],
     "`data`": ["vsync.services.groups.service:DATA_LIMIT", "vsync.services.groups.service:GROUP_DATA_LIMIT/1024"],
     "Unread events": ["vsync.client.inbox:MAX_UNREAD/1048576"],
     "Unread views": ["vsync.client.cluster_views:MAX_UNREAD_VIEWS"],
     "Replicated write": ["vsync.replication.driver.calls:MAX_WRITE"],
-    "Nodes": ["vsync.demo:MAX_NODES", "vsync.node_list:MAX_BYTES/1024"],
-    "Links and votes": ["vsync.node_list:MAX_LINKS", "vsync.node_list:MAX_VOTES"],
+    "Nodes": ["vsync.demo:MAX_NODES", "vsync.types.node_list:MAX_BYTES/1024"],
+    "Links and votes": ["vsync.types.node_list:MAX_LINKS", "vsync.types.node_list:MAX_VOTES"],
     "Seeds": ["vsync.keystore.wishes:MAX_SEEDS"],
     "`--expect`": ["vsync.keystore.autopilot:MOST_EXPECTED"],
     "Open inv": ["vsync.management.commands:MAX_INVITATIONS", "vsync.keystore.invitation:MAX_VALID_S/86400"],

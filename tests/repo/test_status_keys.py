@@ -10,7 +10,7 @@ from typing import is_typeddict
 import pytest
 
 from vsync.health.finding import Details
-from vsync.status import locks, node, rows, states, stores
+from vsync.types.status import locks, node, rows, states, stores
 
 ROOT = Path(__file__).parents[2] / "vsync"
 READERS = [*ROOT.glob("health/*.py"), *ROOT.glob("metrics/*.py"), *ROOT.glob("web/[clm]*.py")]

@@ -7,7 +7,7 @@ import pytest
 from tests.selection.project import run_pytest
 from tests.timers import LiveCluster, timers
 from vsync.config.file import load
-from vsync.settings import Settings
+from vsync.types.settings import Settings
 
 #: The test pauses the only child of pytest, which is the process that measures delays.
 STALLED = """

@@ -9,7 +9,7 @@ import msgpack
 from vsync.errors import Backpressure, RequestFailed
 from vsync.service import Credentials
 from vsync.services.groups import GroupService
-from vsync.types import NO_RING, Entry, Member, QuorumResult, RingId, View
+from vsync.types.views import NO_RING, Entry, Member, QuorumResult, RingId, View
 
 
 class Bus:

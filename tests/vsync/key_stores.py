@@ -8,12 +8,12 @@ from vsync.keystore.autopilot import Autopilot, Identity, Stopping
 from vsync.keystore.contents import Client, Invited, KeyStore
 from vsync.keystore.folder import StoredNode
 from vsync.management.own_node import Standing
-from vsync.node_list import NodeList, Peer
 from vsync.quorum.due_votes import Due
-from vsync.settings import QuorumConfig, Settings
-from vsync.timing import Timing
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.key_change import Keys
+from vsync.types.node_list import NodeList, Peer
+from vsync.types.settings import QuorumConfig, Settings
+from vsync.types.timing import Timing
 
 KEY, OTHER_KEY = ClusterKey(b"the secret of the cluster's key."), ClusterKey(b"the secret of the following key.")
 PEM = "the secret of the nodes"

@@ -6,7 +6,7 @@ import vsync
 from tests.timers import timers
 from tests.waiting import until
 from vsync.transport.memory import MemoryHub
-from vsync.types import ClusterConfig, Peer
+from vsync.types.views import ClusterConfig, Peer
 
 WAIT = 30
 

@@ -11,7 +11,7 @@ from vsync.core.flight_recorder import (
 )
 from vsync.service import Service
 from vsync.testing.replay import Rerun, rerun
-from vsync.types import ClusterConfig
+from vsync.types.views import ClusterConfig
 
 LARGE = 64 << 20
 

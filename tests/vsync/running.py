@@ -12,7 +12,7 @@ from tests.vsync.support import ALONE, FakeCore
 from vsync.runtime.loop import Loop
 from vsync.runtime.state_directory import MemoryStorage
 from vsync.transport.memory import MemoryHub
-from vsync.types import ClusterConfig, Peer
+from vsync.types.views import ClusterConfig, Peer
 
 
 class Running:

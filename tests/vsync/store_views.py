@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from vsync.store.copies import Announcement, Stamp
-from vsync.types import Entry, Member, QuorumResult, RingId, View
+from vsync.types.views import Entry, Member, QuorumResult, RingId, View
 
 KEY = 0x1701
 LAST, PRESENT = RingId(8, 1), RingId(9, 1)

@@ -12,7 +12,7 @@ from vsync.core.under_way import UnderWay
 from vsync.ring.outputs import LogEvent, Stopped
 from vsync.service import Credentials, Service
 from vsync.services.status import StatusService
-from vsync.types import ClusterConfig, Member, Peer, View
+from vsync.types.views import ClusterConfig, Member, Peer, View
 
 ALONE = ClusterConfig("test", 1, (Peer(1, "solo", ("127.0.0.1:1",)),))
 

@@ -23,8 +23,8 @@ from vsync.health.versions import pending_restart
 from vsync.metrics.node import NODE
 from vsync.ring.states import Reason
 from vsync.services.view_history import ViewHistory
-from vsync.status.problem import HINTS, Problem
-from vsync.types import ClusterConfig, Member, Peer, QuorumResult, RingId, View
+from vsync.types.status.problem import HINTS, Problem
+from vsync.types.views import ClusterConfig, Member, Peer, QuorumResult, RingId, View
 from vsync.wire.call_frame import Symptom
 
 

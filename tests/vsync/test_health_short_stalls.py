@@ -7,7 +7,7 @@ from tests.vsync.some_statuses import S, cluster
 from vsync.health import Level, short_stalls
 from vsync.health.remedies import with_remedy
 from vsync.health.steps import Site
-from vsync.settings import Settings
+from vsync.types.settings import Settings
 
 DEFAULTS = Settings().by_key()
 

@@ -6,8 +6,8 @@ import pytest
 
 from tests.vsync.some_statuses import NODES, S, cluster
 from vsync.health import findings
-from vsync.status.problem import Problem
 from vsync.transport.refusals import SHOWN_US, Refusals
+from vsync.types.status.problem import Problem
 
 PROBLEMS = [
     Problem("no_quorum", "only 1 of 3 votes"),

@@ -18,7 +18,7 @@ from vsync.client.readiness import missing_copies, why_not_ready
 from vsync.health import Level, findings
 from vsync.health.stores import why_not_durable
 from vsync.runtime.store_file import StoreFile
-from vsync.types import ClusterConfig
+from vsync.types.views import ClusterConfig
 
 SOUND = {
     "rows": 1, "has_disk": True, "has_copy": True, "writing_us": 0, "problem": "", "waited_us": 0, "lagging": [],

@@ -7,8 +7,8 @@ import pytest
 from tests.vsync.some_statuses import NODES, S, cluster, key_store
 from vsync.health import findings
 from vsync.health.steps import Site
-from vsync.node_list import NodeList, Peer
 from vsync.quorum.node_changes import overlap
+from vsync.types.node_list import NodeList, Peer
 
 
 def at_risk(status):

@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 
 from vsync.errors import FrameError
-from vsync.types import NO_RING, Member, RingId
+from vsync.types.views import NO_RING, Member, RingId
 from vsync.wire import call_frame
 from vsync.wire import frames as wire
 from vsync.wire import membership_frames as wire_forming

@@ -23,7 +23,7 @@ from vsync.helpers.option_types import time_type
 from vsync.helpers.text import one_line
 from vsync.ipc.socket_channel import connect
 from vsync.replication.driver.report import survey
-from vsync.status.node import Status
+from vsync.types.status.node import Status
 
 WIDTH = 80
 CATCH_UP_S = 1.0  #: a replica lags if it needs longer to catch up

@@ -17,7 +17,7 @@ from vsync.client.client import Client, connect
 from vsync.errors import ConfigError, NotConnected
 from vsync.helpers.text_table import say, show
 from vsync.keystore.ports import client_address
-from vsync.node_list import parse_address
+from vsync.types.node_list import parse_address
 
 _USUAL_CONFIG = "/etc/vsync/vsyncd.toml"
 _config = click.option(

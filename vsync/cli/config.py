@@ -17,9 +17,9 @@ from vsync.health.declared import short_wait
 from vsync.helpers.option_types import MAX_COUNT, duration
 from vsync.helpers.text import setting
 from vsync.helpers.text_table import say, show
-from vsync.presets import Preset
-from vsync.settings import Settings
-from vsync.status.node import Status
+from vsync.types.presets import Preset
+from vsync.types.settings import Settings
+from vsync.types.status.node import Status
 
 
 @click.group()

@@ -14,7 +14,7 @@ from vsync.errors import VsyncError
 from vsync.helpers.text_table import say
 from vsync.helpers.url import parse
 from vsync.ipc.socket_channel import url_of
-from vsync.status.recipes import MAX_NAME
+from vsync.types.status.recipes import MAX_NAME
 
 
 @click.command()

@@ -14,7 +14,7 @@ from vsync.errors import RequestFailed
 from vsync.helpers.option_types import leading_url
 from vsync.helpers.text import as_word
 from vsync.helpers.text_table import say, show
-from vsync.node_list import MAX_NODE, MAX_VOTES
+from vsync.types.node_list import MAX_NODE, MAX_VOTES
 
 _Kind = Literal["add", "remove", "replace", "set"]
 

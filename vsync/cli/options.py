@@ -11,7 +11,7 @@ import click
 from vsync.helpers.habits import url_option
 from vsync.helpers.json_output import json_text
 from vsync.helpers.option_types import time_type
-from vsync.presets import PRESETS
+from vsync.types.presets import PRESETS
 
 if TYPE_CHECKING:
     from vsync.client.client import Client

@@ -13,8 +13,8 @@ from vsync.health.remedies import with_remedy
 from vsync.health.steps import Site
 from vsync.helpers.text import as_word, duration, setting
 from vsync.helpers.text_table import say, show
-from vsync.status.node import Status
-from vsync.status.replicas import ReplicaRow
+from vsync.types.status.node import Status
+from vsync.types.status.replicas import ReplicaRow
 
 if TYPE_CHECKING:
     from vsync.client.events import ClusterView

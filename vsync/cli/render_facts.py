@@ -9,7 +9,7 @@ from vsync.health import finding, sick_hosts
 from vsync.health.versions import pending_upgrade
 from vsync.helpers.text import duration, one_line
 from vsync.helpers.text_table import show
-from vsync.status.node import Status
+from vsync.types.status.node import Status
 
 Row = Mapping[str, Any]
 

@@ -28,7 +28,7 @@ from vsync.ipc.socket_channel import (
     socket_path,
     url_of,
 )
-from vsync.status.node import Status
+from vsync.types.status.node import Status
 
 TIMEOUT_S = 0.5
 SECOND_S = 0.1  #: for the answer at the second socket

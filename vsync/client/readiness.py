@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from vsync.client.probe import Probe
-from vsync.status.locks import LockStatus
+from vsync.types.status.locks import LockStatus
 
 _NOT_LIVE = {
     "not_running": "vsyncd is not running",

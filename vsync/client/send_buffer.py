@@ -20,7 +20,7 @@ import msgpack
 from vsync.errors import Backpressure, MessageTooLarge, NotConnected, NotMember, NotSafe, RequestFailed, VsyncError
 from vsync.ipc.channel import OnReply
 from vsync.ipc.reply import Signal, wait_until
-from vsync.types import MAX_MESSAGE
+from vsync.types.views import MAX_MESSAGE
 
 BATCH = 48_000  #: bytes of messages in one request: less than a packet, unless one alone is larger
 MOST = 4096  #: messages in one request

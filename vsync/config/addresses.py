@@ -15,8 +15,8 @@ from typing import NamedTuple
 from vsync.errors import ConfigError
 from vsync.helpers.url import host_text
 from vsync.keystore import ports
-from vsync.node_list import NAME, parse_address
 from vsync.transport.address import include_ipv4, is_local
+from vsync.types.node_list import NAME, parse_address
 
 __all__ = [
     "Choice",

@@ -12,8 +12,8 @@ from pathlib import Path
 from vsync.errors import StateDirectoryError
 from vsync.keystore.folder import Folder, StoredNode
 from vsync.keystore.ports import client_address, join_address
-from vsync.node_list import Peer
 from vsync.transport.address import is_lost
+from vsync.types.node_list import Peer
 
 
 def name_in_paths(state_dir: Path, cluster: object, named: str) -> str:

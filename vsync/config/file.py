@@ -27,15 +27,15 @@ from vsync.config.toml import read_toml
 from vsync.errors import ConfigError
 from vsync.helpers.pasted_keys import PASTED_KEY, is_pasted_key
 from vsync.keystore.folder import Folder, StoredNode
-from vsync.limits import STATE_SETTINGS
-from vsync.settings import ANSWER, ANSWERS, KEEP
-from vsync.settings import Settings as SharedSettings
-from vsync.status.lifecycle import Command, HostState, Names, refusal
-from vsync.timing import Timing, default_keep, limits_ms
+from vsync.lifecycle import Command, HostState, Names, refusal
 from vsync.transport.cluster_key import load_key
 from vsync.transport.config import NEEDS_KEY, TRANSPORTS, TransportConfig, check_addresses, check_key
 from vsync.transport.key_change import Keys
-from vsync.types import POLICIES, ClusterConfig, Peer, QuorumConfig
+from vsync.types.limits import STATE_SETTINGS
+from vsync.types.settings import ANSWER, ANSWERS, KEEP
+from vsync.types.settings import Settings as SharedSettings
+from vsync.types.timing import Timing, default_keep, limits_ms
+from vsync.types.views import POLICIES, ClusterConfig, Peer, QuorumConfig
 
 DEFAULT_CLUSTER = "vsync"
 DEFAULT_CONFIG = Path("/etc/vsync/vsyncd.toml")

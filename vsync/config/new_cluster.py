@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import MutableMapping
 
 from vsync.ring.state_record import StateRecord
-from vsync.types import ClusterConfig
+from vsync.types.views import ClusterConfig
 
 VARIABLE = "_VSYNC_DECLARED_NEW_AT"
 VALID_US = 60_000_000  #: a busy machine starts programs slowly

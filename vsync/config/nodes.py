@@ -5,8 +5,8 @@ from __future__ import annotations
 import os
 
 from vsync.config.table import Section, meant
-from vsync.node_list import MAX_BYTES, MAX_NODE, MAX_VOTES, NodeList, parse_address
-from vsync.types import Peer
+from vsync.types.node_list import MAX_BYTES, MAX_NODE, MAX_VOTES, NodeList, parse_address
+from vsync.types.views import Peer
 
 
 def on_corosync(cluster: Section) -> bool:

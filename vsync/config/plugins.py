@@ -13,7 +13,7 @@ from types import ModuleType
 
 from vsync.errors import ConfigError
 from vsync.service import Service
-from vsync.types import ClusterConfig
+from vsync.types.views import ClusterConfig
 
 ENTRY_POINT_GROUP = "vsync.services"
 

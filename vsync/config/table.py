@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from typing import Any, NoReturn, Self
 
 from vsync.errors import ConfigError
-from vsync.node_list import NAME, parse_address
+from vsync.types.node_list import NAME, parse_address
 
 
 def meant(text: str, known: list[str]) -> str:

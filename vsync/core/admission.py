@@ -29,8 +29,8 @@ from collections import OrderedDict, deque
 from collections.abc import Callable
 from typing import NamedTuple
 
-from vsync import limits
 from vsync.ring import Engine
+from vsync.types import limits
 
 LEAST = 16
 #: Of ``Timing.hold``. The roll call tolerates the delays of an idle ring, but the work is known only afterwards,

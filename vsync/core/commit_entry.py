@@ -13,14 +13,14 @@ from typing import Any
 
 import msgpack
 
-from vsync.node_list import NodeList
 from vsync.quorum.counted_node_list import node_list_of
 from vsync.quorum.policy import MemberFlags, cluster_id_of, evaluate, policy_flags, voter_set_of
 from vsync.ring.outputs import Configuration
 from vsync.ring.state_record import PendingView, StateRecord
 from vsync.service import Service
-from vsync.status.problem import Problem
-from vsync.types import NO_RING, ClusterConfig, QuorumResult, RingId, View
+from vsync.types.node_list import NodeList
+from vsync.types.status.problem import Problem
+from vsync.types.views import NO_RING, ClusterConfig, QuorumResult, RingId, View
 from vsync.wire.frames import pack
 
 

@@ -7,7 +7,7 @@ token may extend the lease only when all is delivered that was stable at its vis
 from __future__ import annotations
 
 from vsync.ring.ordering.window import RingWindow
-from vsync.types import NO_RING
+from vsync.types.views import NO_RING
 
 
 class DeliveryLag:

@@ -13,7 +13,7 @@ from vsync.core.outputs import StoreIncarnation
 from vsync.quorum.own_flags import OwnFlags
 from vsync.ring import Engine
 from vsync.ring.outputs import Outdated
-from vsync.types import Member
+from vsync.types.views import Member
 
 #: How often a process may raise its incarnation. Without a limit, two with one node id would never stop.
 NEW_INCARNATIONS = 3

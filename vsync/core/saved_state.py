@@ -18,7 +18,7 @@ import msgpack
 
 from vsync.helpers.shapes import COUNT, unpacked
 from vsync.ring.state_record import StateRecord
-from vsync.types import ClusterConfig
+from vsync.types.views import ClusterConfig
 
 VERSION = 1  #: of the stored format
 _MAGIC = b"vsync-saved\n"

@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections import Counter, deque
 from itertools import takewhile
 
-from vsync import limits
+from vsync.types import limits
 
 
 class UnderWay:

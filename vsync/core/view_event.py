@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
 from vsync.quorum.policy import MemberFlags
-from vsync.types import ClusterConfig, View
+from vsync.types.views import ClusterConfig, View
 
 #: By whether the former view and the new one are primary.
 _QUORUM = {(True, True): "kept", (True, False): "lost", (False, True): "gained", (False, False): "missing"}

@@ -7,7 +7,7 @@ from typing import Any
 
 import msgpack
 
-from vsync.node_list import NodeList
+from vsync.types.node_list import NodeList
 
 _NODE_LISTS = 7  #: their place in a state record
 

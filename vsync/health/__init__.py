@@ -26,7 +26,7 @@ from vsync.health.hosts import unreachable
 from vsync.health.remedies import with_remedy
 from vsync.health.services import longest_wait
 from vsync.health.steps import Site
-from vsync.status.node import Status
+from vsync.types.status.node import Status
 
 __all__ = ["CHECKS", "Finding", "Level", "findings", "level", "longest_wait", "unreachable"]
 

@@ -6,8 +6,8 @@ from collections.abc import Iterator
 
 from vsync.health.finding import Diagnosis, critical, warning
 from vsync.helpers.text import setting
-from vsync.status.declared import WAITED_FOR, Declared, differences, excess_ms
-from vsync.status.node import Status
+from vsync.types.status.declared import WAITED_FOR, Declared, differences, excess_ms
+from vsync.types.status.node import Status
 
 
 def check(status: Status) -> Iterator[Diagnosis]:

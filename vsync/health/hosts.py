@@ -18,7 +18,7 @@ from vsync.health.remedies import with_remedy
 from vsync.health.steps import Site
 from vsync.helpers.lately import LATELY_US
 from vsync.helpers.text import duration
-from vsync.status.node import NodeFacts, Status
+from vsync.types.status.node import NodeFacts, Status
 
 CLOCK_US = 10_000_000  #: by which wall clocks may differ
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from vsync.health.finding import Diagnosis, critical, fresh_facts, is_primary, names, quorum_code, warning
 from vsync.helpers.shapes import parse_address
-from vsync.status.node import NodeRow, Sighting, Status
+from vsync.types.status.node import NodeRow, Sighting, Status
 
 _JOIN_PORT = 3  #: its distance from the ring's port
 _NO_ANSWER = ("closed", "silent", "stalled")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from vsync.status.node import NodeRow, Status
+from vsync.types.status.node import NodeRow, Status
 
 
 class Margin(NamedTuple):
@@ -64,7 +64,7 @@ def _worst_first(status: Status) -> list[NodeRow]:
 def _goes_on(status: Status, before: Sequence[NodeRow], rest: Sequence[NodeRow]) -> bool:
     """True if ``rest`` is primary after a primary view of ``before``."""
     from vsync.quorum.policy import evaluate, policy_flags  # only here, or ``vsync status`` would load it
-    from vsync.types import NO_RING, Entry, Member, QuorumConfig, RingId
+    from vsync.types.views import NO_RING, Entry, Member, QuorumConfig, RingId
 
     last_primary = RingId(seq=1, rep=1)
     quorum, nodes = status["quorum"], status["nodes"]

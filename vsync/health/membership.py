@@ -21,7 +21,7 @@ from vsync.health.network import broken_paths, lossy_hosts, refused_nodes, troub
 from vsync.health.sick_hosts import diagnosed_nodes
 from vsync.health.signs_of_life import RUNNING, has_looked, signs_of_life
 from vsync.helpers.text import duration
-from vsync.status.node import Dropped, NodeRow, Status
+from vsync.types.status.node import Dropped, NodeRow, Status
 
 LATELY_US = 60_000_000
 BREAKS = 4  #: of the ring in that time, if they cost the same node or none

@@ -17,8 +17,8 @@ from vsync.health.finding import (
 )
 from vsync.health.join_ports import explained_nodes, sightings
 from vsync.helpers.shapes import parse_address
-from vsync.status.node import Corosync, Refusal, Status
-from vsync.status.problem import Problem
+from vsync.types.status.node import Corosync, Refusal, Status
+from vsync.types.status.problem import Problem
 
 STARTED_US = 5_000_000  #: a younger daemon may not have its connections yet
 _MAY_BE_OUTDATED = (

@@ -14,7 +14,7 @@ from vsync.health.finding import Diagnosis, Finding
 from vsync.health.signs_of_life import ALL_OTHERS
 from vsync.health.steps import ANY_MEMBER, Site, Step, as_text, only_if
 from vsync.health.uncertainty import UNCERTAINTY
-from vsync.presets import CALM
+from vsync.types.presets import CALM
 
 _REPAIR_PATH = "repair the network fault that the finding about paths reports"
 _SETTLE_STATE = "see why in vsync states ls; then call resume() in a program, or delete the state and import it"

@@ -10,7 +10,7 @@ from vsync.health.finding import (
     names,
     warning,
 )
-from vsync.status.node import KeyStoreStatus, Status
+from vsync.types.status.node import KeyStoreStatus, Status
 
 _SEEN_AT_JOIN_PORTS = ("removed", "replaced", "missed_key")  #: ``join_ports`` reports these, and names a member
 

@@ -7,8 +7,8 @@ from collections.abc import Iterator, Sequence
 from operator import itemgetter
 
 from vsync.health.finding import Diagnosis, names, warning
-from vsync.status.node import Status
-from vsync.status.replicas import ReplicaRow
+from vsync.types.status.node import Status
+from vsync.types.status.replicas import ReplicaRow
 
 SHOWN = 5  #: findings of one kind; ``vsync groups`` lists all replicas
 _KEY = itemgetter("group", "node", "session")

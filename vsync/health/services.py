@@ -22,9 +22,9 @@ from vsync.health.finding import (
 from vsync.health.remedies import CODES, with_remedy
 from vsync.health.steps import Site
 from vsync.helpers.text import as_word, break_command, dlm_command, duration, process_text, setting, shell_words
-from vsync.status.locks import LockStatus, ServiceFinding
-from vsync.status.node import NodeListStatus, Status
-from vsync.status.rows import Blocker, WaitReason
+from vsync.types.status.locks import LockStatus, ServiceFinding
+from vsync.types.status.node import NodeListStatus, Status
+from vsync.types.status.rows import Blocker, WaitReason
 
 #: By what grants wait for: check, level, and the seconds for which that is normal. The rest ends by itself.
 _WAITS = {

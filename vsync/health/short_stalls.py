@@ -12,8 +12,8 @@ from vsync.health.finding import Details, Diagnosis, Level, fresh_facts, is_prim
 from vsync.health.membership import dropped
 from vsync.helpers.lately import LATELY_US
 from vsync.helpers.text import duration
-from vsync.presets import CALM
-from vsync.status.node import NodeFacts, Status
+from vsync.types.presets import CALM
+from vsync.types.status.node import NodeFacts, Status
 
 VIEW_CHANGE_US = 2_000_000  #: a node counts as dropped when the view without it is installed, which takes time
 

@@ -10,7 +10,7 @@ from vsync.health.join_ports import explained_nodes
 from vsync.health.network import broken_paths, lossy_hosts, troubled_nodes
 from vsync.health.steps import ANY_MEMBER
 from vsync.helpers.text import duration
-from vsync.status.node import SickNode, Status
+from vsync.types.status.node import SickNode, Status
 
 
 class _Words(NamedTuple):

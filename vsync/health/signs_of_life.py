@@ -10,7 +10,7 @@ from vsync.health.finding import fresh_facts, names
 from vsync.health.join_ports import sightings
 from vsync.health.network import STARTED_US, refusals
 from vsync.health.sick_hosts import sick_nodes
-from vsync.status.node import Status
+from vsync.types.status.node import Status
 
 #: Who must be off before an override.
 ALL_OTHERS = "all nodes outside this view, including any that were added while this one was away"

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from itertools import groupby
 
-from vsync.status.node import Status
+from vsync.types.status.node import Status
 
 ANY_MEMBER = "a member"  #: the host of a step if no member is known by name
 _PROGRAM = "the program that embeds the node"

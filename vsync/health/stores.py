@@ -6,10 +6,10 @@ from collections.abc import Iterator
 
 from vsync.health.finding import Diagnosis, critical, is_primary, names, warning
 from vsync.helpers.text import duration
-from vsync.status.locks import ServiceFinding
-from vsync.status.node import Status
-from vsync.status.states import LOSSES
-from vsync.status.stores import STALLED_US, StoreStatus
+from vsync.types.status.locks import ServiceFinding
+from vsync.types.status.node import Status
+from vsync.types.status.states import LOSSES
+from vsync.types.status.stores import STALLED_US, StoreStatus
 
 STORE = "facts"
 FACTS = "job records, counters and lockspaces"

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 from vsync.errors import OLDEST_RELEASE
 from vsync.health.finding import Diagnosis, critical, fresh_facts, warning
-from vsync.status.node import Status
+from vsync.types.status.node import Status
 
 _STAGES = ("dev", "a", "b", "rc", None, "post")
 _VERSION = re.compile(r"(\d{1,9}(?:\.\d{1,9})*)(?:\.?(dev|a|b|rc|post)(\d{1,9}))?")

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 
 from vsync.health.finding import Details, Diagnosis, is_primary, names, quorum_code, warning
 from vsync.health.margin import needed_members, not_named
-from vsync.status.node import Status
+from vsync.types.status.node import Status
 
 LEAST_MEMBERS = 3
 SETTLING_US = 30_000_000  #: after a join, the next change of votes follows each view within this time

@@ -6,10 +6,10 @@ import os
 import resource
 from itertools import takewhile
 
-from vsync import limits
 from vsync.ipc.portability import if_systemd
 from vsync.ipc.socket_session import SocketSession
-from vsync.limits import Shares
+from vsync.types import limits
+from vsync.types.limits import Shares
 
 OWN_DESCRIPTORS = 32  #: for the node itself: connections to other nodes, recordings, fence agents
 KEPT_DESCRIPTORS = 32  #: for operators; as many more are for users with few connections

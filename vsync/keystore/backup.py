@@ -25,7 +25,7 @@ from vsync.helpers.files import as_text, read_file, read_standard_input
 from vsync.helpers.pasted_keys import may_be_secret
 from vsync.helpers.shapes import COUNT, either, unpacked
 from vsync.keystore.contents import Client
-from vsync.settings import Settings
+from vsync.types.settings import Settings
 
 VERSION = 2  #: the newest; see ``Backup.version``
 MAX_MIB = 1024

@@ -11,10 +11,10 @@ import msgpack
 
 from vsync.helpers.shapes import COUNT, either, unpacked
 from vsync.keystore.autopilot import Autopilot, is_key
-from vsync.node_list import DIGEST_BYTES, NodeList
 from vsync.quorum.due_votes import Due, still_due
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.key_change import Keys
+from vsync.types.node_list import DIGEST_BYTES, NodeList
 
 VERSION = 3  #: the newest; see ``KeyStore.version``
 MAX_BYTES = 2 << 20

@@ -21,7 +21,7 @@ from vsync.helpers.files import read_file, replace_file
 from vsync.helpers.shapes import COUNT
 from vsync.keystore.contents import KeyStore
 from vsync.keystore.sealed import read_with, seal, unseal
-from vsync.node_list import NodeList, Peer
+from vsync.types.node_list import NodeList, Peer
 
 REJOIN = "run vsync invite --replace {node} on a member, then run the printed command on this host"
 _MAGIC = b"vsync-key-store-1\n"

@@ -16,7 +16,7 @@ import msgpack
 
 from vsync.errors import ConfigError
 from vsync.helpers.shapes import unpacked
-from vsync.node_list import parse_address
+from vsync.types.node_list import parse_address
 
 MAX_VALID_S = 30 * 86400
 NUMBER_BYTES = 4

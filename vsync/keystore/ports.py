@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from vsync.helpers.url import host_text
-from vsync.node_list import parse_address
+from vsync.types.node_list import parse_address
 
 FIRST = 7410  #: of the ring; transport udp takes the next one, too
 COUNT = 4

@@ -14,12 +14,12 @@ from typing import Any, NoReturn
 
 from vsync.errors import RequestFailed
 from vsync.keystore.contents import Invited, KeyStore
+from vsync.lifecycle import Command, HostState, Names, refusal
 from vsync.management.changes import Draft
 from vsync.management.own_node import Standing
-from vsync.node_list import NodeList, Peer
 from vsync.quorum.due_votes import Due
 from vsync.quorum.node_changes import Change
-from vsync.status.lifecycle import Command, HostState, Names, refusal
+from vsync.types.node_list import NodeList, Peer
 
 _NEW = "run vsync invite on a member to get a new invitation"
 NOT_VALID = f"the invitation is not valid: it has expired, or the cluster key has been changed; {_NEW}"

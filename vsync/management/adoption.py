@@ -17,8 +17,8 @@ from vsync.management.changes import Changes, Draft, keep_trying
 from vsync.management.local_store import LocalStore
 from vsync.management.members import Members
 from vsync.management.own_node import OwnNode, Standing
-from vsync.node_list import ADOPTING
 from vsync.transport.key_change import Keys
+from vsync.types.node_list import ADOPTING
 
 
 def first_store(keys: Keys, key_list: KeyList | None = None) -> KeyStore:

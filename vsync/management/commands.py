@@ -30,7 +30,7 @@ from vsync.management.local_store import LocalStore, key_list_of
 from vsync.management.members import Members
 from vsync.management.own_node import OwnNode, Standing
 from vsync.management.rotation import Rotation
-from vsync.status.node import ConflictKind
+from vsync.types.status.node import ConflictKind
 
 MAX_INVITATIONS = 200
 REMEMBERED_S = 86400  #: after an invitation has expired, so that its host can be told why it is refused

@@ -7,7 +7,7 @@ import time
 from typing import get_args
 
 from vsync.helpers.logs import get_logger
-from vsync.status.node import ConflictKind, ConflictRow
+from vsync.types.status.node import ConflictKind, ConflictRow
 
 SHOWN_S = 30.0  #: a host repeats a conflict every few seconds for as long as it lasts
 MOST_ROWS = 64

@@ -15,7 +15,7 @@ from vsync.management.lookout import Lookout
 from vsync.management.members import Members
 from vsync.management.own_node import OwnNode, Standing
 from vsync.management.port import JoinPort
-from vsync.status.problem import Problem
+from vsync.types.status.problem import Problem
 
 AGAIN_S = 1.0  #: while something is wrong
 VOTE_S = 0.2  #: while a new node opens its port and fetches its state

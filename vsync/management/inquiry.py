@@ -12,8 +12,8 @@ from vsync.errors import RequestFailed
 from vsync.keystore.folder import StoredNode
 from vsync.management.calls import call
 from vsync.management.certificates import member_secret, pin_of
-from vsync.node_list import NodeList
 from vsync.transport.address import Resolve
+from vsync.types.node_list import NodeList
 
 ANSWER_S = 3.0
 

@@ -17,7 +17,7 @@ from vsync.keystore.folder import Folder, StoredNode
 from vsync.management.autopilot.runtime import Mutex, Runtime
 from vsync.management.members import Members
 from vsync.management.own_node import OwnNode, Standing
-from vsync.node_list import NodeList
+from vsync.types.node_list import NodeList
 
 _log = get_logger("vsync.keys")
 

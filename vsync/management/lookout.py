@@ -13,8 +13,8 @@ from vsync.management.local_store import LocalStore
 from vsync.management.members import Members
 from vsync.management.own_node import OwnNode
 from vsync.management.sightings import sight_all
-from vsync.node_list import Peer
-from vsync.status.node import JoinPortRow, Sighting
+from vsync.types.node_list import Peer
+from vsync.types.status.node import JoinPortRow, Sighting
 
 CALM_S = 10.0  #: between two probes of a member whose port works, on average
 ALERT_S = 3.0  #: between two rounds while a node is absent or has a fault

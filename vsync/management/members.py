@@ -12,7 +12,7 @@ from vsync.management.autopilot.runtime import Runtime
 from vsync.management.calls import HandshakeFailed
 from vsync.management.certificates import member_secret
 from vsync.management.own_node import OwnNode
-from vsync.node_list import Peer
+from vsync.types.node_list import Peer
 
 CALL_S = 5.0
 

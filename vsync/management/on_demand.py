@@ -15,13 +15,13 @@ from vsync.ipc.remote.stored_lists import StoredLists
 from vsync.ipc.reply import run_blocking
 from vsync.keystore.folder import Folder
 from vsync.management.own_node import OwnNode
-from vsync.node_list import NodeList
 from vsync.quorum.due_votes import still_due
-from vsync.status.node import KeyStoreStatus
-from vsync.status.problem import Problem
 from vsync.transport.config import TransportConfig
 from vsync.transport.redundant import RedundantLinks
-from vsync.types import View
+from vsync.types.node_list import NodeList
+from vsync.types.status.node import KeyStoreStatus
+from vsync.types.status.problem import Problem
+from vsync.types.views import View
 
 if TYPE_CHECKING:
     from vsync.management.manager import Management

@@ -11,12 +11,12 @@ from typing import Any, NamedTuple, TypeVar
 from vsync.core.core import Core
 from vsync.errors import RequestFailed, VsyncError
 from vsync.ipc.channel import Channel
-from vsync.node_list import NodeList, Peer
 from vsync.quorum.policy import MemberFlags
 from vsync.ring.states import OPERATIONAL
-from vsync.settings import Settings
 from vsync.transport.key_change import Keys
 from vsync.transport.redundant import RedundantLinks
+from vsync.types.node_list import NodeList, Peer
+from vsync.types.settings import Settings
 
 ANSWER_S = 5.0
 RECOVERY_S = 3.0  #: at most, because the roll call can continue for a whole probation

@@ -9,8 +9,8 @@ from vsync.errors import RequestFailed
 from vsync.keystore.folder import StoredNode
 from vsync.management.calls import HandshakeFailed, HandshakeTimedOut, certificate_at
 from vsync.management.certificates import Roster, is_ahead, is_of_seeker, pin_of, pin_shown, roster_shown
-from vsync.node_list import Peer
-from vsync.status.node import Sighting
+from vsync.types.node_list import Peer
+from vsync.types.status.node import Sighting
 
 
 def sight(address: str, stored: StoredNode) -> Sighting:

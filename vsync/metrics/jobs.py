@@ -12,8 +12,8 @@ from vsync.ipc.channel import Channel
 from vsync.ipc.socket_channel import connect
 from vsync.metrics import reader
 from vsync.metrics.metric import Metric
-from vsync.status.recipes import last_run
-from vsync.status.rows import NameRow
+from vsync.types.status.recipes import last_run
+from vsync.types.status.rows import NameRow
 
 Successes = dict[tuple[str, str], float]  #: Unix times, by lockspace and name
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from vsync.metrics.metric import Metric, one_of, seconds
-from vsync.status.locks import LockStatus
+from vsync.types.status.locks import LockStatus
 
 STATES = ("running", "no_quorum", "catching_up", "joining")
 REASONS = (

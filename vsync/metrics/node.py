@@ -8,7 +8,7 @@ from typing import Any
 from vsync.health.membership import dropped
 from vsync.health.sick_hosts import SYMPTOMS
 from vsync.metrics.metric import Metric, one_of, seconds
-from vsync.status.node import Link, NodeFacts, Status
+from vsync.types.status.node import Link, NodeFacts, Status
 
 RING_STATES = ("operational", "gather", "commit", "recovery")
 DISK_STATES = ("ok", "slow", "hung", "full", "failed", "none")

@@ -12,7 +12,7 @@ in force cannot be right: two successive primary views share a member, which wou
 As long as no member has been in a primary view, there are only configuration files. They must be alike; otherwise
 the view is not primary, and the result says whose file differs in what.
 
-Settings (``vsync.settings``) go with the list. Each member reports those of its file, and a view in which no node
+Settings (``vsync.types.settings``) go with the list. Each member reports those of its file, and a view in which no node
 is absent can take them from there: at first, and whenever all files have the same new value. Nobody can go on
 elsewhere with the former ones then, unless the policy lets a minority be primary: such a policy ends one view
 later. A file that differs alone changes nothing. For what files omit, see ``vsync.quorum.default_settings``.
@@ -24,12 +24,12 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import NamedTuple
 
-from vsync.node_list import NodeList, differences
 from vsync.quorum.default_settings import all_know_defaults, as_stored, common_defaults, defaults_of, with_defaults
 from vsync.quorum.manual_proposals import count_by_word
 from vsync.quorum.policy import PolicyFlags, eligible, policy_flags, possible_voter_sets, voter_set_of
-from vsync.settings import FILE_ANSWER, FILE_KEEP, FILE_SETTINGS, Settings
-from vsync.types import NO_RING, Entry, RingId, View
+from vsync.types.node_list import NodeList, differences
+from vsync.types.settings import FILE_ANSWER, FILE_KEEP, FILE_SETTINGS, Settings
+from vsync.types.views import NO_RING, Entry, RingId, View
 
 __all__ = ["FILE_SETTINGS", "assign_votes", "defaults_are_due", "file_settings", "node_list_of", "policy_is_due"]
 

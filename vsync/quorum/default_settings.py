@@ -19,9 +19,9 @@ from typing import Any
 
 import msgpack
 
-from vsync.node_list import NodeList
-from vsync.settings import ANSWER, KEEP, Settings
-from vsync.types import ClusterConfig, Entry
+from vsync.types.node_list import NodeList
+from vsync.types.settings import ANSWER, KEEP, Settings
+from vsync.types.views import ClusterConfig, Entry
 from vsync.wire.versions import RELEASE_ASIDE
 
 FILE_DEFAULTS = 0xB03  #: in the commit token: the defaults of ``_KEYS``, or nil for a key that the file sets

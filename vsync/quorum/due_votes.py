@@ -16,9 +16,9 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
 from typing import NamedTuple
 
-from vsync.node_list import MAX_VOTES, NodeList
 from vsync.quorum.node_changes import Change, overlap
-from vsync.settings import QuorumConfig
+from vsync.types.node_list import MAX_VOTES, NodeList
+from vsync.types.settings import QuorumConfig
 
 
 class Due(NamedTuple):

@@ -11,11 +11,11 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 
-from vsync.manual_membership import PROPOSAL, Proposal, Word
-from vsync.node_list import NodeList
-from vsync.settings import FILE_SETTINGS, Settings
-from vsync.status.problem import Problem
-from vsync.types import Entry, QuorumResult, RingId, VoterSet
+from vsync.types.manual_membership import PROPOSAL, Proposal, Word
+from vsync.types.node_list import NodeList
+from vsync.types.settings import FILE_SETTINGS, Settings
+from vsync.types.status.problem import Problem
+from vsync.types.views import Entry, QuorumResult, RingId, VoterSet
 
 
 def word_of(entries: Mapping[int, Entry]) -> Word | None:

@@ -11,11 +11,11 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import replace
 
-from vsync.manual_membership import PROPOSAL, Proposal, Word
-from vsync.node_list import NodeList
 from vsync.quorum.manual import invited, names, proposals, word_of
 from vsync.quorum.policy import MemberFlags, evaluate, newest_primary
-from vsync.types import Entry
+from vsync.types.manual_membership import PROPOSAL, Proposal, Word
+from vsync.types.node_list import NodeList
+from vsync.types.views import Entry
 
 
 def count_by_word(entries: Mapping[int, Entry], word: Word) -> dict[int, Entry]:

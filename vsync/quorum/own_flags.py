@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from vsync.quorum.policy import MemberFlags
-from vsync.types import Member
+from vsync.types.views import Member
 
 
 @dataclass(slots=True)

@@ -18,7 +18,7 @@ from vsync.replication.importing.file import exported, read
 from vsync.replication.importing.source import Imported
 from vsync.replication.link import FIRST_PAUSE_S, FORMER_DAEMON, LONGEST_PAUSE_S, NOWHERE, Answer
 from vsync.replication.upload import Contents, pieces_of
-from vsync.status.states import StateRow
+from vsync.types.status.states import StateRow
 
 _DELAYS = ("wait", "again", "backpressure", "unknown_service", "busy")
 

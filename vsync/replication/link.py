@@ -16,7 +16,7 @@ from vsync.errors import NotConnected, NotMember, RequestFailed
 from vsync.helpers.shapes import COUNT, either, unpacked
 from vsync.helpers.text import one_line
 from vsync.replication.entries import Entries
-from vsync.types import MEMBER_DATA, is_member_data
+from vsync.types.views import MEMBER_DATA, is_member_data
 
 FIRST_PAUSE_S, LONGEST_PAUSE_S = 0.004, 0.25  #: before a request is repeated
 NOTICES_KEPT = 100

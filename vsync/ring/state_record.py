@@ -10,8 +10,8 @@ import msgpack
 
 from vsync.formats.state_files import upgraded_record
 from vsync.helpers.shapes import COUNT, PAIR, either, fits
-from vsync.node_list import Moves, NodeList
-from vsync.types import NO_RING, ClusterConfig, RingId, VoterSet, VoterSets
+from vsync.types.node_list import Moves, NodeList
+from vsync.types.views import NO_RING, ClusterConfig, RingId, VoterSet, VoterSets
 from vsync.wire.frames import MAX_RING_SEQ, pack
 
 VERSION = 8

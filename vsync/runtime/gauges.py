@@ -20,7 +20,7 @@ from vsync.config.file import load
 from vsync.errors import VsyncError
 from vsync.ipc.room import KEPT_DESCRIPTORS, OWN_DESCRIPTORS
 from vsync.keystore.folder import Folder
-from vsync.types import ClusterConfig
+from vsync.types.views import ClusterConfig
 
 LOOK_S = 1.0
 _SESSION_DESCRIPTORS = 2  #: a socket and a lease page

@@ -27,7 +27,7 @@ from vsync.runtime.thread import LaunchSettings, NodeThread
 from vsync.service import Service
 from vsync.transport import Transport
 from vsync.transport.config import TransportConfig
-from vsync.types import ClusterConfig
+from vsync.types.views import ClusterConfig
 
 if TYPE_CHECKING:
     from vsync.ipc.aio import LoopChannel

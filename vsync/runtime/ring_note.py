@@ -15,7 +15,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from vsync.helpers.clock import first_ring_seq
-from vsync.types import ClusterConfig
+from vsync.types.views import ClusterConfig
 
 MOST_AHEAD = 30 * 86_400  #: a number that is further ahead of the clock is not believed
 

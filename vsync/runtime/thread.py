@@ -37,7 +37,7 @@ from vsync.service import Service
 from vsync.transport import Transport
 from vsync.transport.config import TransportConfig, check_addresses, check_key, open_transport
 from vsync.transport.redundant import RedundantLinks
-from vsync.types import ClusterConfig
+from vsync.types.views import ClusterConfig
 
 if TYPE_CHECKING:
     from vsync.ipc.aio import LoopChannel

@@ -14,8 +14,6 @@ from vsync.errors import NotConnected
 from vsync.helpers.clock import boot_us, wall_us
 from vsync.helpers.text import one_line
 from vsync.keystore.wishes import Wishes
-from vsync.limits import MemoryUse, notable_percent
-from vsync.node_list import NodeList
 from vsync.ring.outputs import LogEvent
 from vsync.ring.roll_call import probation
 from vsync.runtime.disk_watch import DiskWatch
@@ -23,11 +21,13 @@ from vsync.runtime.gauges import Gauges
 from vsync.runtime.next_start import NextStart
 from vsync.runtime.overview import Overview
 from vsync.runtime.seeds.declared import Declarations
-from vsync.settings import Settings
 from vsync.transport import Transport
 from vsync.transport.facts import KEY_LIST, LEFT, FactExchange, Facts
 from vsync.transport.redundant import RedundantLinks
-from vsync.types import ClusterConfig
+from vsync.types.limits import MemoryUse, notable_percent
+from vsync.types.node_list import NodeList
+from vsync.types.settings import Settings
+from vsync.types.views import ClusterConfig
 
 LAST_WORDS = 300  #: characters
 RUNNING = "running"  #: an empty file in the state directory, from the start to the goodbye

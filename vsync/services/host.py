@@ -6,13 +6,13 @@ from collections.abc import Callable
 from typing import Any, Protocol
 
 from vsync.errors import RequestFailed
-from vsync.node_list import NodeList
 from vsync.quorum.own_flags import OwnFlags
 from vsync.ring import Engine
 from vsync.service import Credentials, Host, Service
 from vsync.services.groups import GroupService
 from vsync.store.store import Store
-from vsync.types import ClusterConfig
+from vsync.types.node_list import NodeList
+from vsync.types.views import ClusterConfig
 from vsync.wire.state_frame import StateFrame
 
 

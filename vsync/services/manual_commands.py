@@ -13,13 +13,13 @@ from typing import Any
 
 from vsync.errors import RequestFailed
 from vsync.helpers.shapes import either, fits
-from vsync.manual_membership import PROPOSAL, Proposal, Word
-from vsync.node_list import NodeList
 from vsync.quorum.counted_node_list import node_list_of
 from vsync.quorum.manual import names, word_of
 from vsync.quorum.manual_proposals import objection
 from vsync.services.host import NodeHost
-from vsync.types import View
+from vsync.types.manual_membership import PROPOSAL, Proposal, Word
+from vsync.types.node_list import NodeList
+from vsync.types.views import View
 
 WAIT_MS = 10_000
 MAX_WAIT_MS = 3_600_000

@@ -6,7 +6,7 @@ import reprlib
 
 from vsync.errors import RequestFailed
 from vsync.services.host import NodeHost, check_administrator
-from vsync.status.node import SickNode
+from vsync.types.status.node import SickNode
 
 
 def end_probation(host: NodeHost, session: int, named: object) -> SickNode:

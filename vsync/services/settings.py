@@ -1,15 +1,15 @@
-"""What people are told about the settings that the nodes of a cluster need alike (``vsync.settings``)."""
+"""What people are told about the settings that the nodes of a cluster need alike (``vsync.types.settings``)."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from typing import Any
 
-from vsync.node_list import NodeList
 from vsync.quorum.counted_node_list import file_settings
 from vsync.quorum.default_settings import defaults_of
-from vsync.settings import Settings
-from vsync.types import View
+from vsync.types.node_list import NodeList
+from vsync.types.settings import Settings
+from vsync.types.views import View
 
 Edited = Callable[[int], Settings | None] | None  #: what a member's file says, if it was edited since its start
 

@@ -16,9 +16,9 @@ from vsync.services.known_arguments import NODE
 from vsync.services.nodes import OUTSIDE
 from vsync.services.row_pages import RowPages
 from vsync.services.view_history import ViewHistory
-from vsync.status.node import MemberRow, NodeRow, Quorum, Services, Status, ViewRow
-from vsync.status.problem import Problem
-from vsync.types import ClusterConfig, Member, QuorumResult, View
+from vsync.types.status.node import MemberRow, NodeRow, Quorum, Services, Status, ViewRow
+from vsync.types.status.problem import Problem
+from vsync.types.views import ClusterConfig, Member, QuorumResult, View
 
 BRIEF_GROUPS = 50  #: in a brief status
 #: Commands on the key store. They need files and TLS, so ``vsync.management`` carries them out.

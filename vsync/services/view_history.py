@@ -6,13 +6,13 @@ from collections import deque
 from collections.abc import Callable, Iterator
 
 from vsync.helpers.lately import LATELY_US
-from vsync.node_list import NodeList
 from vsync.quorum.counted_node_list import node_list_of
 from vsync.quorum.manual import is_guest
 from vsync.quorum.policy import vetoed_at
 from vsync.ring.states import Reason
-from vsync.status.node import PastView
-from vsync.types import ClusterConfig, View
+from vsync.types.node_list import NodeList
+from vsync.types.status.node import PastView
+from vsync.types.views import ClusterConfig, View
 
 VIEWS = 32  #: that are kept
 

@@ -9,10 +9,10 @@ import time
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from vsync.node_list import parse_address
 from vsync.transport.address import include_ipv4
 from vsync.transport.refusals import USES_ZMQ
 from vsync.transport.udp_encryption import ENCRYPTED, PLAIN
+from vsync.types.node_list import parse_address
 
 #: Members call several times a second. The longest gaps are 1.7 s after a TCP connect that timed out, and 2 s
 #: between two pings of an idle link.

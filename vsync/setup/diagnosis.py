@@ -24,7 +24,7 @@ from vsync.ipc.portability import has_systemd
 from vsync.ipc.socket_channel import url_of
 from vsync.setup.host_network import network_faults
 from vsync.setup.place import Place
-from vsync.status.node import Status
+from vsync.types.status.node import Status
 
 PATIENCE_S = 8.0  #: at least, for the disk and the other nodes; monitoring systems end a plugin after 10 s
 _NOT_AT_BOOT = ("disabled", "masked", "enabled-runtime", "linked", "linked-runtime")

@@ -14,6 +14,7 @@ from vsync.config_check import start_obstacles
 from vsync.errors import ConfigError, StateDirectoryError
 from vsync.health.finding import Details, Diagnosis, critical, warning
 from vsync.health.steps import Site
+from vsync.lifecycle import HostState
 from vsync.management.sightings import sight_all
 from vsync.runtime.gauges import free_space
 from vsync.runtime.seeds.disk import Disk
@@ -22,8 +23,7 @@ from vsync.setup.former import node_of_file
 from vsync.setup.place import Place
 from vsync.setup.service import Daemon, last_line
 from vsync.setup.survey import Host, survey
-from vsync.status.lifecycle import HostState
-from vsync.status.node import Status
+from vsync.types.status.node import Status
 
 _CANNOT_START = "vsyncd cannot start"
 

@@ -7,8 +7,8 @@ from collections.abc import Sequence
 from vsync.config.addresses import listening
 from vsync.config.file import listed_node, listen_addresses
 from vsync.errors import ConfigError
-from vsync.node_list import Peer, parse_address
 from vsync.setup.place import Place
+from vsync.types.node_list import Peer, parse_address
 
 
 def node_of_file(place: Place) -> tuple[str, Peer] | None:

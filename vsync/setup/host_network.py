@@ -16,9 +16,9 @@ from typing import Any
 
 from vsync.errors import ConfigError
 from vsync.health.finding import Diagnosis, Level, fresh_facts, is_primary, warning
-from vsync.node_list import parse_address
 from vsync.setup.arp import claimants
-from vsync.status.node import NodeRow, Status
+from vsync.types.node_list import parse_address
+from vsync.types.status.node import NodeRow, Status
 
 #: What ``connect`` says without a route, and for the route types unreachable, prohibit and blackhole.
 _NO_ROUTE = (errno.ENETUNREACH, errno.EHOSTUNREACH, errno.EACCES, errno.EINVAL)

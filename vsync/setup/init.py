@@ -10,19 +10,19 @@ from vsync.client.client import connect
 from vsync.config import addresses
 from vsync.errors import ConfigError
 from vsync.keystore.folder import StoredNode
+from vsync.lifecycle import Action, Command, HostState, decide
 from vsync.management.adoption import first_store
-from vsync.node_list import NodeList, Peer, parse_address
-from vsync.presets import Preset
-from vsync.settings import Settings
 from vsync.setup import readiness
 from vsync.setup.callers import first_call
 from vsync.setup.former import check_unchanged, own_listen
 from vsync.setup.place import Place
 from vsync.setup.service import Daemon
 from vsync.setup.survey import Host, survey
-from vsync.status.lifecycle import Action, Command, HostState, decide
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.key_change import Keys
+from vsync.types.node_list import NodeList, Peer, parse_address
+from vsync.types.presets import Preset
+from vsync.types.settings import Settings
 
 NODES = 3  #: the smallest cluster that goes on when one fails
 VALID_S = 3600

@@ -11,15 +11,15 @@ from vsync.config.file import cluster_name, listen_addresses, transport_name
 from vsync.errors import ConfigError, RequestFailed
 from vsync.keystore.folder import StoredNode
 from vsync.keystore.invitation import Invitation
+from vsync.lifecycle import Action, Command, HostState, decide
 from vsync.management.calls import HandshakeFailed, call
 from vsync.management.changes import PASSING
-from vsync.node_list import NAME, Peer, parse_address
 from vsync.setup import readiness
 from vsync.setup.former import check_unchanged, node_of_file, own_listen
 from vsync.setup.place import Place
 from vsync.setup.service import Daemon
 from vsync.setup.survey import Host, survey
-from vsync.status.lifecycle import Action, Command, HostState, decide
+from vsync.types.node_list import NAME, Peer, parse_address
 
 ANSWER_S = 15.0
 AGAIN_S = 0.3

@@ -18,6 +18,7 @@ from vsync.client.client import Client, connect
 from vsync.client.events import View
 from vsync.errors import ConfigError, RequestFailed, VsyncError
 from vsync.helpers.files import read_file, replace_file
+from vsync.lifecycle import Action, Command, HostState
 from vsync.management.changes import PASSING, persist
 from vsync.management.inquiry import call_as_node
 from vsync.quorum.due_votes import lasting_votes
@@ -25,7 +26,6 @@ from vsync.setup import readiness
 from vsync.setup.place import Place, writing
 from vsync.setup.service import Daemon
 from vsync.setup.survey import Host, survey
-from vsync.status.lifecycle import Action, Command, HostState
 
 REMOVAL_S = 10.0
 DRAIN_S = 10.0

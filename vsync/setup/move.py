@@ -19,16 +19,16 @@ from vsync.config.addresses import check_local, check_ports, is_local, is_loopba
 from vsync.config.file import listen_addresses, load
 from vsync.errors import ConfigError, RequestFailed, VsyncError
 from vsync.keystore.folder import StoredNode
+from vsync.lifecycle import Command, HostState, refusal
 from vsync.management.changes import PATIENCE_S, persist
 from vsync.management.inquiry import ask_nodes, call_as_node, runs_elsewhere
-from vsync.node_list import MAX_BYTES, Moves, NodeList, parse_address
 from vsync.setup.former import node_of_file
 from vsync.setup.moved_config import MovedConfig
 from vsync.setup.place import Place
 from vsync.setup.service import Daemon, NotReady, Status
 from vsync.setup.survey import Host, survey
-from vsync.status.lifecycle import Command, HostState, refusal
 from vsync.transport.config import check_addresses
+from vsync.types.node_list import MAX_BYTES, Moves, NodeList, parse_address
 
 THIS_NODE = ""  #: in the place of a name
 START_S = 60.0  #: until the daemon answers

@@ -18,8 +18,8 @@ from vsync.errors import ConfigError
 from vsync.helpers.files import replace_file
 from vsync.helpers.url import host_and_port, host_text
 from vsync.keystore.folder import StoredNode
-from vsync.node_list import Moves, NodeList
 from vsync.setup.place import writing
+from vsync.types.node_list import Moves, NodeList
 
 
 class MovedConfig:

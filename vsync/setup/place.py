@@ -21,10 +21,10 @@ from vsync.errors import ConfigError, StateDirectoryError
 from vsync.helpers.files import read_file, replace_file
 from vsync.keystore import wishes
 from vsync.keystore.folder import Folder, StoredNode
-from vsync.node_list import Moves
 from vsync.ring.state_record import StateRecord
 from vsync.runtime.seeds import disk
 from vsync.runtime.state_directory import StateDirectory, StateReader, delete_node, node_files
+from vsync.types.node_list import Moves
 
 USER = "vsync"  #: of the service
 _SYSTEM_STATE = Path("/var/lib/vsync")

@@ -17,13 +17,12 @@ from vsync.helpers.clock import EPOCH_2024_S, first_ring_seq
 from vsync.keystore.backup import Backup, FormerNode
 from vsync.keystore.contents import KeyStore
 from vsync.keystore.folder import Folder, StoredNode
+from vsync.lifecycle import Action, Command, HostState, decide
 from vsync.management.inquiry import ask_nodes
-from vsync.node_list import NodeList, Peer, parse_address
 from vsync.ring.membership.admission import HIGHEST_LEAP, RING_MARGIN
 from vsync.ring.state_record import StateRecord
 from vsync.runtime.seeds.lookup import resolve
 from vsync.runtime.state_directory import STORES, StateDirectory
-from vsync.settings import Settings
 from vsync.setup import readiness
 from vsync.setup.former import own_listen
 from vsync.setup.init import Wishes, check_nobody_calls, init
@@ -31,11 +30,12 @@ from vsync.setup.place import Place, writing
 from vsync.setup.service import Daemon
 from vsync.setup.survey import Host, survey
 from vsync.setup.survivors import survivors
-from vsync.status.lifecycle import Action, Command, HostState, decide
 from vsync.store.copies import Copy, Stamp
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.key_change import Keys
-from vsync.types import RingId
+from vsync.types.node_list import NodeList, Peer, parse_address
+from vsync.types.settings import Settings
+from vsync.types.views import RingId
 
 _HALF_ID_BYTES = 4
 _FIRST_SERIAL = 1  #: of the key store, until the first invitation or client key is made

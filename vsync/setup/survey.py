@@ -9,17 +9,17 @@ from itertools import chain
 from vsync.config.addresses import is_local
 from vsync.config.file import listen_addresses
 from vsync.keystore.folder import StoredNode
+from vsync.lifecycle import Action, Command, HostState, Names, decide
 from vsync.management.inquiry import Answer, ask_nodes, runs_elsewhere
-from vsync.node_list import NodeList, Peer
 from vsync.ring.membership.peers import names_successor
 from vsync.ring.state_record import StateRecord
 from vsync.runtime.state_directory import record_of
 from vsync.setup.former import node_of_file
 from vsync.setup.place import Place
 from vsync.setup.service import Daemon
-from vsync.status.lifecycle import Action, Command, HostState, Names, decide
 from vsync.transport.address import may_be_elsewhere
 from vsync.transport.host_names import HostNames
+from vsync.types.node_list import NodeList, Peer
 
 
 @dataclass(frozen=True, slots=True)

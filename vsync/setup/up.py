@@ -25,15 +25,15 @@ from vsync.errors import ConfigError
 from vsync.keystore.folder import StoredNode
 from vsync.keystore.join_secret import TAKEN_LITERALLY
 from vsync.keystore.wishes import Wishes
-from vsync.presets import Preset
-from vsync.settings import Settings
+from vsync.lifecycle import Action, Command, HostState
 from vsync.setup.first_process import defer_sigterm
 from vsync.setup.former import check_unchanged, own_listen
 from vsync.setup.place import Place
 from vsync.setup.service import Daemon, daemon_environment
 from vsync.setup.survey import survey
-from vsync.status.lifecycle import Action, Command, HostState
 from vsync.transport.address import may_be_elsewhere
+from vsync.types.presets import Preset
+from vsync.types.settings import Settings
 
 
 class Network(NamedTuple):

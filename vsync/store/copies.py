@@ -14,7 +14,7 @@ import msgpack
 from vsync.helpers.shapes import COUNT, PAIR, either, unpacked
 from vsync.quorum.counted_node_list import node_list_of
 from vsync.quorum.policy import MemberFlags, PolicyFlags, eligible, is_founder, known_cluster_id, newest_primary
-from vsync.types import NO_RING, RingId, View
+from vsync.types.views import NO_RING, RingId, View
 
 #: Why the rows may lack confirmed changes.
 DISKS_LOST, OVERRIDDEN, NOT_BINDING = "disks_lost", "overridden", "not_binding"

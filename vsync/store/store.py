@@ -15,9 +15,9 @@ from dataclasses import dataclass, field
 from functools import lru_cache, partial
 from typing import Protocol
 
-from vsync.status.stores import StoreStatus
 from vsync.store.copies import Announcement, Copy, Stamp, all_store, announcements, is_quorum, without_disks
-from vsync.types import ClusterConfig, Member, View
+from vsync.types.status.stores import StoreStatus
+from vsync.types.views import ClusterConfig, Member, View
 from vsync.wire.report_frame import MAX_PROBLEM, Report
 
 REPAIR_US = 100_000

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Any, ClassVar
 
-from vsync.types import Member, View
+from vsync.types.views import Member, View
 
 
 @dataclass(slots=True)

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 
 from vsync.testing.events import Crashed, Started, Viewed, node
 from vsync.testing.violation import Violation
-from vsync.types import NO_RING, Member, RingId, View
+from vsync.types.views import NO_RING, Member, RingId, View
 
 
 @dataclass(slots=True)

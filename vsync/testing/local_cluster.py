@@ -27,8 +27,8 @@ from vsync.errors import NotConnected, RequestFailed
 from vsync.helpers.clock import wall_us
 from vsync.ipc.portability import require_linux
 from vsync.testing.ports import ClusterError, free_ports
-from vsync.timing import KEEP_LEASES
 from vsync.transport.cluster_key import create_key_file
+from vsync.types.timing import KEEP_LEASES
 
 __all__ = [
     "KEEP_LEASES",

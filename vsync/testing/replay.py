@@ -22,7 +22,6 @@ from vsync.core.flight_recorder import Recording
 from vsync.errors import Backpressure, MessageTooLarge, RecordingError
 from vsync.helpers.files import MAX_RECORDING_MIB, read_file
 from vsync.helpers.text_table import say
-from vsync.node_list import NodeList
 from vsync.quorum import policy as quorum
 from vsync.ring import Deliver, Install, LogEvent
 from vsync.ring import checkpoint as snapshot
@@ -31,7 +30,8 @@ from vsync.testing.events import Delivered, Event, Noted, Started, Viewed
 from vsync.testing.evs_views import ViewRules
 from vsync.testing.timeline import timeline
 from vsync.testing.violation import Violation
-from vsync.types import NO_RING, Member, QuorumResult, RingId, View, position
+from vsync.types.node_list import NodeList
+from vsync.types.views import NO_RING, Member, QuorumResult, RingId, View, position
 
 _NAMES = {kind: name for name, kind in recorder.INPUTS.items()}
 

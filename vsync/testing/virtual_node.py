@@ -22,7 +22,7 @@ from vsync.store.blocks import ReadBlock
 from vsync.store.copies import Copy
 from vsync.store.store import WriteRows
 from vsync.testing.scheduler import Scheduler
-from vsync.types import ClusterConfig, Member
+from vsync.types.views import ClusterConfig, Member
 
 _START_SEQ = 50_000_000  # what the wall clock shows at the beginning of a run
 _SYNC_US = 200  # of a store's write

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 if TYPE_CHECKING:
     import zmq
 
-    from vsync.types import Peer, Timing
+    from vsync.types.views import Peer, Timing
 
 __all__ = ["MAX_FRAME", "Hosted", "Transport", "new_counters"]
 

@@ -11,8 +11,8 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
 from vsync.errors import ConfigError
-from vsync.node_list import parse_address
-from vsync.types import Peer
+from vsync.types.node_list import parse_address
+from vsync.types.views import Peer
 
 Target = tuple[socket.AddressFamily, tuple[Any, ...]]  #: what ``socket.connect`` wants
 #: ``HostNames.resolve``; or ``iter``, which leaves the names to lookups that have no time limit.

@@ -5,13 +5,13 @@ from __future__ import annotations
 from dataclasses import dataclass, field, replace
 
 from vsync.errors import ConfigError
-from vsync.node_list import MAX_LINKS, parse_address
 from vsync.transport import Transport
 from vsync.transport.address import check_loopback, doubt_about, ip_version
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.host_names import HostNames
 from vsync.transport.key_change import Keys
-from vsync.types import ClusterConfig
+from vsync.types.node_list import MAX_LINKS, parse_address
+from vsync.types.views import ClusterConfig
 
 TRANSPORTS = ("zmq", "udp")
 NEEDS_KEY = "engine corosync needs a key, because corosync may not protect messages: make one with vsync keygen"

@@ -10,8 +10,8 @@ from pathlib import Path
 from socket import SOCK_STREAM, getaddrinfo
 
 from vsync.helpers.clock import boot_us
-from vsync.node_list import parse_address
 from vsync.transport.address import ip_version, is_loopback, is_lost, join_address
+from vsync.types.node_list import parse_address
 
 HOSTS = Path("/etc/hosts")
 AGAIN_US = 2_000_000  #: the least time between two lookups of a name

@@ -23,7 +23,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from enum import Enum
 
-from vsync.status.node import LinkHealth
+from vsync.types.status.node import LinkHealth
 
 HISTORY = 100  #: pings that the loss is computed over
 _MASK = (1 << HISTORY) - 1

@@ -9,7 +9,7 @@ from threading import Lock
 from typing import Any
 
 from vsync.transport import MAX_FRAME, new_counters
-from vsync.types import Peer
+from vsync.types.views import Peer
 
 _QUEUE = 4096  # frames per node
 _BATCH = 32

@@ -10,8 +10,8 @@ import struct
 from collections.abc import Callable
 
 from vsync.helpers.logs import get_logger
-from vsync.status.node import Refusal
-from vsync.status.problem import Problem
+from vsync.types.status.node import Refusal
+from vsync.types.status.problem import Problem
 
 WARN_EVERY_US = 10_000_000  #: after this time the same warning about the same stranger is logged again
 WARNINGS = 20  #: in that time, so that strangers cannot fill the log

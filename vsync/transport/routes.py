@@ -14,10 +14,10 @@ from typing import Protocol
 
 from vsync.errors import TransportError
 from vsync.helpers.logs import get_logger
-from vsync.node_list import parse_address
 from vsync.transport.address import doubt_about, is_lost
 from vsync.transport.host_names import HostNames
 from vsync.transport.link_monitor import NEVER
+from vsync.types.node_list import parse_address
 
 CHECK_US = 1_000_000  #: between two looks at what does not work
 ANSWER_US = 20_000  #: the same while the answer for a new name is expected

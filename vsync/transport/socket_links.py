@@ -7,12 +7,12 @@ from collections.abc import Iterable, Sequence
 
 from vsync.errors import ConfigError
 from vsync.helpers.clock import boot_us
-from vsync.node_list import parse_address
 from vsync.transport.address import is_loopback
 from vsync.transport.key_change import Keys
 from vsync.transport.redundant import RedundantLinks
 from vsync.transport.routes import Routes, Sockets
-from vsync.types import ClusterConfig
+from vsync.types.node_list import parse_address
+from vsync.types.views import ClusterConfig
 
 
 class SocketLinks(RedundantLinks, Sockets):

@@ -14,8 +14,8 @@ from __future__ import annotations
 import zmq
 from zmq.utils import z85
 
-from vsync.status.problem import Problem
 from vsync.transport.cluster_key import ClusterKey
+from vsync.types.status.problem import Problem
 
 FAILURES = (
     zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL,

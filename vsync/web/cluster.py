@@ -8,7 +8,7 @@ from vsync.health.finding import fresh_facts
 from vsync.health.margin import margin
 from vsync.health.sick_hosts import condition, diagnosed_nodes
 from vsync.helpers.text import duration
-from vsync.status.node import Link, NodeFacts, NodeRow, Status
+from vsync.types.status.node import Link, NodeFacts, NodeRow, Status
 
 Row = dict[str, Any]  #: for the page's script
 

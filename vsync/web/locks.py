@@ -9,7 +9,7 @@ from vsync.errors import RequestFailed
 from vsync.helpers.clock import boot_us
 from vsync.helpers.text import duration
 from vsync.ipc.channel import Channel
-from vsync.status.recipes import (
+from vsync.types.status.recipes import (
     MAX_PERMITS,
     SEMAPHORE,
     SUFFIXES,
@@ -21,7 +21,7 @@ from vsync.status.recipes import (
     pinned_for,
     recipe_of,
 )
-from vsync.status.rows import LockRow, NameRow, SpaceRow, Wait, Waits
+from vsync.types.status.rows import LockRow, NameRow, SpaceRow, Wait, Waits
 from vsync.web.cluster import Row
 from vsync.web.one_lock import MAX_EVENTS, LockAddress, events, job, permit, queue, reasons, suspended, who
 

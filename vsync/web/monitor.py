@@ -13,7 +13,7 @@ from vsync.helpers.text import one_line
 from vsync.helpers.url import parse
 from vsync.ipc.channel import Channel
 from vsync.ipc.socket_channel import connect, url_of
-from vsync.status.node import Status
+from vsync.types.status.node import Status
 from vsync.web.cluster import Row, describe
 from vsync.web.locks import LockReader, Query
 from vsync.web.one_lock import LockAddress

@@ -10,8 +10,8 @@ from urllib.parse import quote, unquote_to_bytes
 
 from vsync.helpers.clock import boot_us
 from vsync.helpers.text import duration
-from vsync.status.recipes import JOB, is_pin, last_run, pinned_for
-from vsync.status.rows import Explained, LockRow, NameRow, WaitReason
+from vsync.types.status.recipes import JOB, is_pin, last_run, pinned_for
+from vsync.types.status.rows import Explained, LockRow, NameRow, WaitReason
 from vsync.web.cluster import Row
 
 MAX_QUEUE = 100  #: holders that are shown, and as many waiting requests

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Hashable, Sequence
 
-from vsync.status.recipes import SEMAPHORE
+from vsync.types.status.recipes import SEMAPHORE
 from vsync.web.cluster import Row
 from vsync.web.graph_layout import Layout
 

@@ -13,7 +13,7 @@ _FIELDS = [list, int, int, int, list, list, list, list, bool, bool, bool]
 
 
 class Symptom(IntEnum):
-    """Why a node is kept out. ``vsync.status.node.SickNode`` describes them."""
+    """Why a node is kept out. ``vsync.types.status.node.SickNode`` describes them."""
 
     SILENT = 0
     SLOW = 1

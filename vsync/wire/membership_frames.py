@@ -13,8 +13,8 @@ from functools import lru_cache
 from typing import Any, NamedTuple
 
 from vsync.errors import FrameError
-from vsync.node_list import MAX_NODE
-from vsync.types import NO_RING, Member, RingId
+from vsync.types.node_list import MAX_NODE
+from vsync.types.views import NO_RING, Member, RingId
 from vsync.wire.frames import HEADER_SIZE, MAGIC, MAX_RING_SEQ, MAX_U64, FrameType, bad, pack, read_ring, unpack
 
 MAX_MEMBERS = 1024

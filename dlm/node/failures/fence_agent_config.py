@@ -16,7 +16,7 @@ from urllib.parse import quote, quote_plus
 
 from dlm.table.lockspace_options import SECTION
 from vsync.config.table import Section
-from vsync.types import ClusterConfig
+from vsync.types.views import ClusterConfig
 
 SECOND = 1_000_000
 STAGGER_US = 5 * SECOND  #: between two shots of a cut cluster's parts at each other, if nothing else is said

@@ -16,7 +16,7 @@ from dlm.replication.schedule import Stage
 from dlm.replication.surviving_state import decide_view
 from dlm.table.failures import Failure
 from dlm.table.lockspace_options import RECOVERY
-from vsync.types import View
+from vsync.types.views import View
 
 KEEP_TIMES = 3  #: A cluster with a short keep time expects quick restarts, so it waits for at most so many of them.
 

@@ -32,8 +32,8 @@ from dlm.table import bodies
 from dlm.table.messages import Kind, Message, deflated, encode
 from dlm.table.names.directory import Placement
 from vsync.errors import Backpressure
-from vsync.status.rows import NameRow
-from vsync.types import NO_RING, Member, View
+from vsync.types.status.rows import NameRow
+from vsync.types.views import NO_RING, Member, View
 
 PAGE_BYTES = 1 << 20  #: of one reply: half of what a frame to a client may have
 PAGE_NAMES = 2048  #: looked at for one reply

@@ -25,7 +25,7 @@ from dlm.table.budget import ITEM_COST, BackgroundJobs
 from dlm.table.messages import Message
 from dlm.table.snapshot import StateCopy
 from dlm.table.table import Table
-from vsync.types import Member, View
+from vsync.types.views import Member, View
 
 PIECE = 256 * 1024  #: bytes of snapshot in one answer
 MOST = 4  #: recorders at a time

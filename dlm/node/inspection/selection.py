@@ -12,8 +12,8 @@ from dlm.table.grants.permits import ANCHOR
 from dlm.table.grants.resource import Resource
 from dlm.table.names.directory import PRIVATE
 from dlm.table.table import Table
-from vsync.status.recipes import SEMAPHORE, SUFFIXES
-from vsync.status.rows import NameRow
+from vsync.types.status.recipes import SEMAPHORE, SUFFIXES
+from vsync.types.status.rows import NameRow
 
 
 class Selection(NamedTuple):

@@ -21,7 +21,7 @@ from dlm.table.budget import ITEM_COST
 from dlm.table.lockspaces import Space
 from dlm.table.messages import Kind
 from vsync.service import Credentials
-from vsync.types import RingId
+from vsync.types.views import RingId
 
 END_BATCH = 128  #: locks in one END message
 FEW = 4  #: so many locks need no room in the window, because they cost less than the end of their session

@@ -12,8 +12,8 @@ from __future__ import annotations
 from dlm.arguments import BadArgument
 from dlm.node.locks.handles import Sessions
 from dlm.table.lockspaces import Space
-from vsync import limits
-from vsync.limits import Shares
+from vsync.types import limits
+from vsync.types.limits import Shares
 
 RECOUNT_US = 100_000
 LOCK_BYTES = 900  #: of a packed lock on a private name, with the longest program name

@@ -12,8 +12,8 @@ from dlm.node.locks.handles import Handle, Sessions
 from dlm.node.locks.orphans import Orphan
 from dlm.replication.replica import Replica
 from dlm.table.messages import Kind, split_key
-from vsync.limits import user_of
 from vsync.service import Credentials
+from vsync.types.limits import user_of
 
 
 def administers(replica: Replica, who: Credentials) -> bool:

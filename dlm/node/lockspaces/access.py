@@ -49,7 +49,7 @@ from dlm.table.lockspace_options import PLAIN, Changes, Configured, Options
 from dlm.table.lockspaces import CREATE, DEFAULT, EXCLUSIVE, FORCE_OTHERS, OPEN, Space
 from dlm.table.messages import Kind
 from vsync.store.copies import all_store
-from vsync.types import RingId, View
+from vsync.types.views import RingId, View
 
 Made = tuple[int, int, Options]  #: permissions, value limit, options
 

@@ -18,7 +18,7 @@ from dlm.table.lockspace_options import PLAIN, Configured, Options, given
 from dlm.table.lockspaces import DEFAULT
 from dlm.table.messages import Kind, prefix_of
 from vsync.quorum.counted_node_list import node_list_of
-from vsync.types import View
+from vsync.types.views import View
 
 
 class DefaultAnswer:

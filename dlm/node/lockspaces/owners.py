@@ -14,7 +14,7 @@ from dlm.table import protocol
 from dlm.table.lockspace_options import Configured, Ownership
 from dlm.table.lockspaces import CREATE, Spaces
 from vsync.helpers.text import as_word, shell_words
-from vsync.status.problem import Problem
+from vsync.types.status.problem import Problem
 
 
 def creation(configured: Configured, name: str, answer: str) -> tuple[Any, ...] | None:

@@ -38,7 +38,7 @@ from dlm.table.names.history import Held
 from dlm.types.names import name_text
 from vsync.helpers.text import as_word
 from vsync.service import Credentials, Host
-from vsync.types import Member, View
+from vsync.types.views import Member, View
 
 DENIED = "another user holds it: only that user, the lockspace's owner, root or the daemon's user may break it"
 

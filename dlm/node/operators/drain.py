@@ -26,8 +26,8 @@ from dlm.table.budget import ITEM_COST
 from dlm.table.messages import LOCK, split_key
 from dlm.types.names import name_text
 from vsync.quorum.policy import evaluate_without
-from vsync.status.locks import Draining
-from vsync.status.rows import HeldRow
+from vsync.types.status.locks import Draining
+from vsync.types.status.rows import HeldRow
 
 MAX_ROWS = 50  #: in one reply
 PER_SESSION = 3

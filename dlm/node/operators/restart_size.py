@@ -12,7 +12,7 @@ from dlm.table.names.directory import SHARED
 from dlm.table.names.packing import contents
 from dlm.table.table import Table
 from vsync.helpers.text import as_word, process_text
-from vsync.status.locks import ServiceFinding
+from vsync.types.status.locks import ServiceFinding
 
 ONE, ALL = "a restart", "a restart of all nodes"
 SAVE_AND_LOAD = 4 / 3  #: how much longer that takes than a transfer

@@ -20,7 +20,7 @@ from dlm.node.requests.longest_waits import waits
 from dlm.table.messages import key_of
 from dlm.table.names import past
 from dlm.table.names.directory import Placement
-from vsync.status.locks import LockStatus
+from vsync.types.status.locks import LockStatus
 
 Args = Mapping[str, Any]
 Verb = Callable[[LockNode, int, int, Args], None]

@@ -15,7 +15,7 @@ from dlm.node.locks.handles import Handle, Request
 from dlm.node.locks.lock_shares import lock_size
 from dlm.node.node import LockNode
 from dlm.table.messages import LOCK
-from vsync import limits
+from vsync.types import limits
 
 #: The arguments of a plain lock request, each with its default, or with an invalid value of the right type.
 _DEFAULTS: dict[str, Any] = {

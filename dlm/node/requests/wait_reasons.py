@@ -15,8 +15,8 @@ from dlm.table.failures import EVERYWHERE, Failure
 from dlm.table.lockspace_options import DELAY, FENCING, RECOVERY
 from dlm.table.messages import split_key
 from vsync.helpers.text import as_word, shell_words
-from vsync.status.rows import WaitReason
 from vsync.store.store import REPAIR_US
+from vsync.types.status.rows import WaitReason
 
 FOR = (
     "quorum", "catch-up", "transfer", "lease", "leaving", "draining", "horizon", "fencing", "recovery", "delay",

@@ -22,7 +22,7 @@ from dlm.table import bodies
 from dlm.table.messages import Kind, Message, encode
 from vsync.errors import Backpressure
 from vsync.quorum.policy import evaluate_without
-from vsync.types import NO_RING, Member, View
+from vsync.types.views import NO_RING, Member, View
 
 
 class FullStop:

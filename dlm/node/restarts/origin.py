@@ -8,8 +8,8 @@ from dlm.replication.provisional import newest_table_view
 from dlm.replication.saved_table import saved_summaries
 from dlm.replication.surviving_state import ViewDecision
 from vsync.quorum.policy import newest_primary
-from vsync.status.locks import TableOrigin
-from vsync.types import NO_RING, View
+from vsync.types.status.locks import TableOrigin
+from vsync.types.views import NO_RING, View
 
 
 def origin_of(view: View, decision: ViewDecision, name: Callable[[int], str], own_problem: str) -> TableOrigin:

@@ -13,7 +13,7 @@ from dlm.table import bodies
 from dlm.table.messages import BATCHABLE_STARTS, Kind, Message, decode
 from dlm.table.table import Table
 from vsync.service import Undelivered
-from vsync.types import NO_RING, RingId
+from vsync.types.views import NO_RING, RingId
 
 
 class Saving:

@@ -27,7 +27,7 @@ from dlm.table.grants.pins import PIN
 from dlm.table.grants.resource import Resource
 from dlm.table.members import Membership
 from dlm.table.names.directory import HANDOVER, PRIVATE, SHARED
-from vsync.status.recipes import ANCHOR_SESSION, gate_of
+from vsync.types.status.recipes import ANCHOR_SESSION, gate_of
 
 if TYPE_CHECKING:
     from dlm.table.state import TableState

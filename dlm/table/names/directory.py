@@ -14,7 +14,7 @@ from dlm.table import protocol
 from dlm.table.grants.lock import Key
 from dlm.table.grants.resource import Context, Resource
 from dlm.table.messages import Op
-from vsync.types import RingId
+from vsync.types.views import RingId
 
 
 class Placement(IntEnum):

@@ -28,7 +28,7 @@ from vsync.core.core import Core
 from vsync.helpers.polling import nonblocking_pipe
 from vsync.testing.local_cluster import ClusterError, LocalCluster
 from vsync.testing.virtual_node import VirtualNode
-from vsync.types import ClusterConfig
+from vsync.types.views import ClusterConfig
 
 BURST = 200  #: such events between two looks at the sockets
 TURNS = 100  #: in which a verb reads what clients have sent before it; they may never cease

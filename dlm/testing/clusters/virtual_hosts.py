@@ -16,7 +16,7 @@ from vsync.runtime.loop.event_levels import DEBUG, EventLevels
 from vsync.testing.events import Noted
 from vsync.testing.scheduler import Scheduler
 from vsync.testing.virtual_node import VirtualNode
-from vsync.types import ClusterConfig
+from vsync.types.views import ClusterConfig
 
 HOP_US = 50  #: from node to node. What is due so soon happens immediately, also while the clock is frozen
 SECOND = 1_000_000

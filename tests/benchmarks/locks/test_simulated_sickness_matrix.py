@@ -9,7 +9,7 @@ from tests.lab.lock_bench.simulated.lab import MS
 from tests.lab.lock_bench.simulated.sickness_matrix import TIMERS, main, measure
 from tests.lab.lock_bench.simulated.sicknesses import ONE_PAUSE, SICKNESSES
 from tests.lab.locks.mutants import NO_ROLL_CALL
-from vsync.types import ClusterConfig, QuorumConfig
+from vsync.types.views import ClusterConfig, QuorumConfig
 
 
 @pytest.mark.parametrize(("seed", "name"), list(enumerate(SICKNESSES)))

@@ -16,7 +16,7 @@ from tests.timers import LiveCluster
 #: Each of these takes a millisecond or more, and a program that only takes a lock needs none of them.
 COSTLY = {
     "asyncio", "click", "cryptography", "difflib", "hashlib", "pathlib", "rich", "shutil", "ssl", "structlog",
-    "zmq", "dlm.aio", "dlm.node", "dlm.table", "vsync.node_list", "vsync.service", "vsync.settings", "vsync.types",
+    "zmq", "dlm.aio", "dlm.node", "dlm.table", "vsync.types.node_list", "vsync.service", "vsync.types.settings", "vsync.types.views",
 }  # fmt: skip
 #: Our own modules, and their enumerations, dataclasses and named tuples, each of which takes 0.1 to 1 ms to build.
 #: Before you raise a budget, compare the loads ``import``, ``first-lock`` and ``run`` with the last release.
@@ -102,4 +102,12 @@ def test_a_command_imports_no_other_command(program, name):
     quiet = "with contextlib.redirect_stdout(None):"
     modules = imported_by(f"import contextlib\n{main}\n{quiet} assert main([{name!r}, '--help']) == 0")
     assert modules & others == {f"{program}.cli.commands"}
-    assert not modules & {"asyncio", "dlm.table", "sqlite3", "ssl", "vsync.node_list", "vsync.replication", "zmq"}
+    assert not modules & {
+        "asyncio",
+        "dlm.table",
+        "sqlite3",
+        "ssl",
+        "vsync.types.node_list",
+        "vsync.replication",
+        "zmq",
+    }

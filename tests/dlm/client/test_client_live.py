@@ -19,7 +19,7 @@ from tests.dlm.client.embedded import skip_first_grace_period
 from tests.dlm.client.live_settings import INSTALLED, LONG_S
 from tests.timers import LiveCluster, timers
 from vsync.testing.local_cluster import free_ports
-from vsync.types import ClusterConfig, Peer
+from vsync.types.views import ClusterConfig, Peer
 
 pytestmark = [
     pytest.mark.live,

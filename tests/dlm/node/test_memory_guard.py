@@ -11,8 +11,8 @@ from dlm.modes import EX, NL
 from dlm.types.periods import UNFINISHED, encode_record
 from tests.dlm.bus import LEASE, Bus
 from tests.dlm.sharing_users import ANN, ANN_TOO, BOB, ROOT, taken
-from vsync.limits import MemoryUse, notable_percent
 from vsync.service import Credentials
+from vsync.types.limits import MemoryUse, notable_percent
 
 CAROL = 15
 LIMIT = 1_000_000  #: so a user with five locks is small

@@ -8,7 +8,7 @@ from dlm.node.service import DlmService
 from tests.dlm.bus import FakeHost
 from tests.dlm.fencing import FencedBus
 from tests.dlm.told import Told, done
-from vsync.types import ClusterConfig, Peer
+from vsync.types.views import ClusterConfig, Peer
 
 
 @pytest.fixture

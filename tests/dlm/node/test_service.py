@@ -13,7 +13,7 @@ from dlm.table.messages import Kind
 from tests.dlm.bus import LEASE, MS, Bus, FakeHost
 from vsync.errors import Backpressure
 from vsync.service import Credentials
-from vsync.types import MAX_MESSAGE, QuorumConfig
+from vsync.types.views import MAX_MESSAGE, QuorumConfig
 
 
 def test_spaces_do_not_meet() -> None:

@@ -15,7 +15,7 @@ from dlm.table.grants.pins import Purpose
 from dlm.testing.clusters import MemoryCluster
 from dlm.types.periods import Periods, decode_record
 from tests.in_loop import in_loop
-from vsync.status.recipes import pinned_for
+from vsync.types.status.recipes import pinned_for
 from vsync.web import one_lock
 
 HOUR, DAY = 3600, 86_400

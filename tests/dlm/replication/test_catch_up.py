@@ -12,7 +12,7 @@ from dlm.replication.surviving_state import StateSummary, decide_view
 from dlm.table.messages import TAG, Kind, Message, decode
 from tests.dlm.bus import LEASE, Bus
 from vsync.errors import Backpressure
-from vsync.types import Entry, Member, QuorumResult, RingId, View
+from vsync.types.views import Entry, Member, QuorumResult, RingId, View
 
 R = b"\0R"
 RING = RingId(7, 1)

@@ -12,7 +12,7 @@ from tests.dlm.bus import LEASE
 from tests.dlm.lease_hosts import NEW, OLD, A, B, C, host
 from tests.dlm.told import Told
 from tests.mutation import fails_with, reverted
-from vsync.types import NO_RING, Entry, Member, QuorumResult, RingId, View
+from vsync.types.views import NO_RING, Entry, Member, QuorumResult, RingId, View
 
 L = 2_000_000
 

@@ -9,7 +9,7 @@ from dlm.replication.lease import ASIDE, Lease, LeaseReport, Leases, leases_of, 
 from dlm.replication.surviving_state import StateSummary
 from dlm.table.messages import TAG
 from tests.dlm.lease_hosts import OLD, A, B, C, host
-from vsync.types import NO_RING, Entry, Member, QuorumResult, RingId, View
+from vsync.types.views import NO_RING, Entry, Member, QuorumResult, RingId, View
 
 SHORT, LONG = 2_000_000, 10_000_000
 

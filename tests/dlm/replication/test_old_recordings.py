@@ -8,7 +8,7 @@ from dlm.table.members import Membership
 from dlm.table.messages import Kind, Message
 from dlm.table.snapshot import Damage
 from dlm.table.table import Table
-from vsync.types import Member, RingId
+from vsync.types.views import Member, RingId
 
 RING, MASTER = RingId(4, 1), Member(1, 7)
 PRESENT, OLD, FORMAT_3 = (1, RING, False, True), (2, RING, False, False), (1, RING, False)  # members in a view

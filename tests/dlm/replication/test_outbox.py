@@ -9,7 +9,7 @@ import pytest
 from dlm.replication.outbox import Outbox
 from dlm.table.messages import Kind, decode, encode, key_of, split_key
 from vsync.errors import Backpressure
-from vsync.types import RingId
+from vsync.types.views import RingId
 
 RING = RingId(10, 1)
 

@@ -15,7 +15,7 @@ from dlm.table.messages import BATCH_START, Kind, decode, encode, encode_batch
 from tests.dlm.bus import Bus
 from tests.dlm.keeping import LEASE_S, KeepStage
 from tests.mutation import fails_with, reverted
-from vsync.types import RingId
+from vsync.types.views import RingId
 
 RING = RingId(10, 1)
 LOCK_ROW = (1, 2, 3, EX, EX, 0, None, 7, 100, "program", 0, 0, 0, 0, 0, 0, ())

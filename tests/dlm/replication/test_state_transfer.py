@@ -17,7 +17,7 @@ from dlm.table.messages import Kind, Message, decode, encode, key_of
 from dlm.table.names.directory import Placement
 from dlm.table.table import Table
 from tests.dlm.bus import LEASE, MS, Bus
-from vsync.types import RingId
+from vsync.types.views import RingId
 
 R = key_of("default", b"R")
 ROWS = STEP // ITEM_COST  #: private names in one step

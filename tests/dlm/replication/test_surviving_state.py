@@ -10,7 +10,7 @@ from dlm.replication.surviving_state import StateSummary, decide_view
 from dlm.table.budget import ITEM_COST
 from dlm.table.messages import Kind, key_of
 from tests.dlm.bus import LEASE, MS, Bus
-from vsync.types import NO_RING, Entry, Member, QuorumResult, RingId, View
+from vsync.types.views import NO_RING, Entry, Member, QuorumResult, RingId, View
 
 R = key_of("default", b"R")
 

@@ -7,7 +7,7 @@ from tests.lab.locks.workload import LockOptions, LockPlugin
 from tests.lab.ring.simulator.cluster import SimCluster
 from tests.lab.ring.simulator.options import LinkOptions, Options
 from vsync.service import Credentials
-from vsync.types import REPLICA_DATA
+from vsync.types.views import REPLICA_DATA
 
 IDLE = LockOptions(clients=0, names=1, interval=1_000_000, own=0.0, end=0.0, late=1, modes=())
 

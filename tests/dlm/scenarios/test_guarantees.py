@@ -18,7 +18,7 @@ from tests.lab.ring.simulator.options import LinkOptions
 from tests.manual.desk import Desk
 from vsync.service import Credentials
 from vsync.testing.violation import Violation
-from vsync.types import QuorumConfig, Timing
+from vsync.types.views import QuorumConfig, Timing
 from vsync.wire.frames import FrameType
 
 

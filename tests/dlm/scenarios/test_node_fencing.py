@@ -20,7 +20,7 @@ from tests.lab.ring.simulator.options import draw, quiet, scaled
 from tests.lab.ring.simulator.run import run
 from vsync.service import Service, Spawn
 from vsync.testing.violation import Violation
-from vsync.types import ClusterConfig
+from vsync.types.views import ClusterConfig
 
 pytestmark = pytest.mark.long
 

@@ -11,7 +11,7 @@ from tests.dlm.bus import Bus
 from tests.dlm.stage import IDLE, Stage
 from tests.lab.ring.frame_faults import TYPE_AT
 from tests.lab.ring.simulator.options import scaled
-from vsync.types import Timing
+from vsync.types.views import Timing
 from vsync.wire.frames import FrameType
 
 L_S = scaled(0.2).lease / 1_000_000  #: of a stage, in seconds

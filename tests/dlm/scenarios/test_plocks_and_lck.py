@@ -16,7 +16,7 @@ from dlm.replication import state_transfer as transfer
 from dlm.table.messages import Kind, decode, encode, key_of
 from dlm.table.table import Table
 from tests.dlm.bus import CLIENT, LEASE, Bus
-from vsync.types import RingId
+from vsync.types.views import RingId
 
 R = key_of("default", b"R")
 

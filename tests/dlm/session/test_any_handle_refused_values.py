@@ -6,7 +6,7 @@ import pytest
 
 import dlm
 from dlm.testing.clusters import MemoryCluster
-from vsync.limits import MemoryUse
+from vsync.types.limits import MemoryUse
 
 LARGE = bytes(1000)
 KEEP = pytest.mark.parametrize("keep", [False, True], ids=["ordinary", "kept"])

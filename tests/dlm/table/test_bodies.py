@@ -7,7 +7,7 @@ import pytest
 from dlm.permits import Size
 from dlm.table import bodies, messages
 from dlm.table.messages import Kind
-from vsync.types import NO_RING
+from vsync.types.views import NO_RING
 
 EXAMPLES = [
     (Kind.LOCK, bodies.Operation(b"\0x", 1, 2, 5, 0, None, 3, "p", 4, 6)),

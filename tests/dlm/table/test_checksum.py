@@ -25,7 +25,7 @@ from dlm.table.snapshot import Damage, StateReader
 from dlm.table.table import Table
 from tests.dlm.bus import LEASE, MS, Bus, Node
 from vsync.errors import Backpressure
-from vsync.types import NO_RING
+from vsync.types.views import NO_RING
 
 KEY = key_of("default", b"R")
 EVERY = 8

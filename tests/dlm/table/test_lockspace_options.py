@@ -10,7 +10,7 @@ from dlm.arguments import BadArgument
 from dlm.plugin import service
 from dlm.table.lockspace_options import DELAY, FENCING, PLAIN, RECOVERY, Configured, Options, given, words
 from vsync.errors import ConfigError
-from vsync.types import ClusterConfig, Peer
+from vsync.types.views import ClusterConfig, Peer
 
 
 def config(**dlm: Any) -> ClusterConfig:

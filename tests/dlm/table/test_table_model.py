@@ -27,7 +27,7 @@ from dlm.table.table import Effects, Membership, SendContents, Table
 from tests.dlm.model import MODES, Model, Who
 from tests.dlm.model_steps import BITS, WORDS, lawful, plain, state
 from tests.dlm.ordered import apply_all
-from vsync.types import Entry, Member, QuorumResult, RingId, View
+from vsync.types.views import Entry, Member, QuorumResult, RingId, View
 
 NODES = (1, 2, 3)
 NAMES = (b"\0a", b"\0b", b"\0c")

@@ -39,7 +39,7 @@ from vsync.helpers.clock import boot_us
 from vsync.helpers.option_types import whole
 from vsync.helpers.text_table import show_all
 from vsync.testing.local_cluster import LocalCluster
-from vsync.timing import Timing
+from vsync.types.timing import Timing
 
 LEASE_MS = Timing().lease / 1000
 WATCHED_S = 2.5  #: how long pauses are measured after a failure

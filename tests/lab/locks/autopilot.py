@@ -24,9 +24,9 @@ from tests.lab.ring.simulator.host import SimNode
 from tests.lab.ring.simulator.options import SECOND
 from tests.lab.ring.simulator.plugin import Plugin
 from vsync.service import Service
-from vsync.settings import Settings
 from vsync.testing.violation import Violation
-from vsync.types import ClusterConfig, View
+from vsync.types.settings import Settings
+from vsync.types.views import ClusterConfig, View
 
 _SHARED = b"shared"
 _USUAL = Settings().timing.lease, Settings().timing.keep

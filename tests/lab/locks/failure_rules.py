@@ -18,7 +18,7 @@ from dlm.modes import COMPATIBLE, NL
 from dlm.table.lockspace_options import DELAY, FENCING, RECOVERY, Options, words
 from tests.lab.locks.table_watch import Entered
 from vsync.testing.violation import Violation
-from vsync.types import RingId, View
+from vsync.types.views import RingId, View
 
 if TYPE_CHECKING:
     from dlm.node.service import DlmService

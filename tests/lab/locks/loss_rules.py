@@ -21,7 +21,7 @@ from tests.lab.locks.rules import contents_of
 from tests.lab.locks.simulated_clients import Client, Handle, split_name
 from vsync.quorum.policy import MemberFlags
 from vsync.testing.violation import Violation
-from vsync.types import NO_RING, RingId, View
+from vsync.types.views import NO_RING, RingId, View
 
 if TYPE_CHECKING:
     from dlm.node.service import DlmService

@@ -43,9 +43,9 @@ from dlm.table.state import TableState
 from tests.lab.locks.linear import fence_text
 from tests.lab.locks.simulated_clients import Handle, Operation, split_name
 from tests.lab.locks.table_watch import Entered
-from vsync.status.recipes import gate_of
 from vsync.testing.violation import Violation
-from vsync.types import RingId, View
+from vsync.types.status.recipes import gate_of
+from vsync.types.views import RingId, View
 
 if TYPE_CHECKING:
     from dlm.node.service import DlmService

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, NamedTuple
 
 from dlm.replication.backlog import Installed
-from vsync.types import RingId
+from vsync.types.views import RingId
 
 if TYPE_CHECKING:
     from dlm.node.service import DlmService

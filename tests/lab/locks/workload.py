@@ -43,7 +43,7 @@ from tests.lab.ring.simulator.host import SimNode
 from tests.lab.ring.simulator.plugin import Plugin
 from vsync.service import Service, Spawn
 from vsync.testing.violation import Violation
-from vsync.types import ClusterConfig
+from vsync.types.views import ClusterConfig
 
 __all__ = ["LockOptions", "LockPlugin", "lock_plugins"]
 

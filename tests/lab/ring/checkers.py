@@ -8,8 +8,8 @@ from tests.lab.ring.liveness_rules import LivenessRules
 from tests.lab.ring.quorum_rules import QuorumRules
 from tests.lab.ring.trace import Trace
 from vsync.testing.evs_views import ViewRules
-from vsync.timing import Timing
-from vsync.types import Peer, QuorumConfig
+from vsync.types.timing import Timing
+from vsync.types.views import Peer, QuorumConfig
 
 
 class Checkers:

@@ -17,7 +17,7 @@ from dataclasses import dataclass, field
 from tests.lab.ring.trace import Sent, Withdrawn
 from vsync.testing.events import Crashed, Delivered, Started, Viewed, at, node
 from vsync.testing.violation import Violation
-from vsync.types import Member, RingId
+from vsync.types.views import Member, RingId
 
 _Key = tuple[Member, int]  # sender and its number
 

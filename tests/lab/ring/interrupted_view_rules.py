@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 
 from vsync.testing.events import Viewed
 from vsync.testing.violation import Violation
-from vsync.types import Member, RingId, View
+from vsync.types.views import Member, RingId, View
 
 
 @dataclass(slots=True)

@@ -12,7 +12,7 @@ from collections import deque
 
 from vsync.testing.events import Viewed
 from vsync.testing.violation import Violation
-from vsync.timing import Timing
+from vsync.types.timing import Timing
 
 
 def views_to_merge(nodes: int) -> int:

@@ -36,7 +36,7 @@ from vsync.ring.ordering import delivery, forwarding, token_visit
 from vsync.ring.ordering.window import RingWindow
 from vsync.services.nodes import NodesService
 from vsync.testing.violation import Violation
-from vsync.types import QuorumConfig
+from vsync.types.views import QuorumConfig
 
 LIMIT = 400  #: seeds that a mutant may survive
 NODES = (5, 3, 5, 4, 5, 2, 5, 7)  #: by seed

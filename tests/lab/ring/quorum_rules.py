@@ -16,14 +16,14 @@ from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, replace
 from itertools import combinations, pairwise
 
-from vsync.manual_membership import PROPOSAL, Proposal
-from vsync.node_list import NodeList
 from vsync.quorum.counted_node_list import file_settings
 from vsync.quorum.policy import ADMITTED_ASIDE, MemberFlags
 from vsync.ring.state_record import StateRecord
 from vsync.testing.events import Started, Viewed
 from vsync.testing.violation import Violation
-from vsync.types import Entry, Peer, QuorumConfig, RingId, View
+from vsync.types.manual_membership import PROPOSAL, Proposal
+from vsync.types.node_list import NodeList
+from vsync.types.views import Entry, Peer, QuorumConfig, RingId, View
 
 
 @dataclass(frozen=True, slots=True)

@@ -15,8 +15,8 @@ from tests.lab.ring.simulator.run import run
 from tests.lab.ring.simulator.sick_ports import PortFault
 from tests.mutation import fails_with
 from vsync.testing.violation import Violation
-from vsync.timing import Timing
-from vsync.types import QuorumConfig
+from vsync.types.timing import Timing
+from vsync.types.views import QuorumConfig
 
 IDLE = LockOptions(clients=0, names=1, interval=1_000_000, own=0.0, end=0.0, late=1, modes=())
 

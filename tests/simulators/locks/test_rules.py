@@ -15,7 +15,7 @@ from tests.lab.locks.rules import ChainRules, FenceRules, HolderRules, TableRule
 from tests.lab.locks.simulated_clients import Client, Handle, Page
 from tests.lab.locks.table_watch import Entered
 from vsync.testing.violation import Violation
-from vsync.types import NO_RING, Member, QuorumResult, RingId, View
+from vsync.types.views import NO_RING, Member, QuorumResult, RingId, View
 
 
 class World:

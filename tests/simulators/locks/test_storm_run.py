@@ -5,7 +5,7 @@ import pytest
 from tests.lab.locks.storm.faults import LEASES
 from tests.lab.locks.storm.run import WHOLE_S, Plan
 from vsync.ring.roll_call.pace import pace_of
-from vsync.timing import Timing
+from vsync.types.timing import Timing
 
 
 @pytest.mark.parametrize("factor", [factor for factor in LEASES if factor >= 1])

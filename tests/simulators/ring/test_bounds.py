@@ -25,7 +25,7 @@ from vsync.ring.roll_call import roster
 from vsync.ring.states import Reason, Timer
 from vsync.testing.events import Viewed
 from vsync.testing.violation import Violation
-from vsync.types import NO_RING, Member, QuorumResult, RingId, Timing, View
+from vsync.types.views import NO_RING, Member, QuorumResult, RingId, Timing, View
 
 pytestmark = pytest.mark.long
 

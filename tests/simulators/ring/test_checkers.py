@@ -11,7 +11,7 @@ from tests.lab.ring.checkers import Checkers
 from tests.lab.ring.trace import Sent, Trace, Withdrawn
 from vsync.testing.events import Crashed, Delivered, Event, Started, Viewed
 from vsync.testing.violation import Violation
-from vsync.types import NO_RING, Entry, Member, Peer, QuorumConfig, QuorumResult, RingId, Timing, View
+from vsync.types.views import NO_RING, Entry, Member, Peer, QuorumConfig, QuorumResult, RingId, Timing, View
 
 A, B, C, D, E = (Member(n, 1) for n in range(1, 6))
 PEERS = tuple(Peer(n, f"n{n}", (f"127.0.0.1:{n}",)) for n in range(1, 6))

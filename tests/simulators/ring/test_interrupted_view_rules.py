@@ -9,7 +9,7 @@ import pytest
 from tests.lab.ring.interrupted_view_rules import InterruptedViewRules
 from vsync.testing.events import Viewed
 from vsync.testing.violation import Violation
-from vsync.types import Member, QuorumResult, RingId, View
+from vsync.types.views import Member, QuorumResult, RingId, View
 
 A, B, C = (Member(n, 1) for n in (1, 2, 3))
 TRIED, MINE, THEIRS = (RingId(seq, 1) for seq in (20, 21, 30))

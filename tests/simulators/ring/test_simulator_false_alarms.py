@@ -15,11 +15,11 @@ from tests.lab.ring.simulator.host import SESSION
 from tests.lab.ring.simulator.options import SECOND, LinkOptions, Options, quiet, scaled
 from tests.lab.ring.simulator.plugin import Plugin
 from tests.lab.ring.simulator.run import _await_end_of_stall, _converge, _say_last
-from vsync.node_list import NodeList
 from vsync.ring.state_record import StateRecord
 from vsync.testing.events import Started, Viewed
 from vsync.testing.violation import Violation
-from vsync.types import NO_RING, Entry, Member, Peer, QuorumConfig, QuorumResult, RingId, View
+from vsync.types.node_list import NodeList
+from vsync.types.views import NO_RING, Entry, Member, Peer, QuorumConfig, QuorumResult, RingId, View
 
 NEVER = 10**15  #: an interval for an operator who draws no command
 PEERS = tuple(Peer(node, f"n{node}", (f"127.0.0.1:{7000 + node}",)) for node in (1, 2, 3))

@@ -19,7 +19,7 @@ from vsync.service import Credentials, Service
 from vsync.testing.events import Crashed, Noted
 from vsync.testing.scheduler import Scheduler
 from vsync.testing.violation import Violation
-from vsync.types import ClusterConfig, View
+from vsync.types.views import ClusterConfig, View
 
 
 class FakeCore:

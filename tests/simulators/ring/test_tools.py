@@ -21,7 +21,7 @@ from tests.lab.ring.tools.shrink import parse, shrink, spell
 from tests.seeds import run_seeds
 from vsync.testing.evs_views import ViewRules, _Configuration, _Process
 from vsync.testing.violation import Violation
-from vsync.types import Member, RingId
+from vsync.types.views import Member, RingId
 from vsync.wire.frames import FrameType
 
 pytestmark = pytest.mark.long

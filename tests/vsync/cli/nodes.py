@@ -8,7 +8,7 @@ from pathlib import Path
 import vsync
 from tests.timers import timers
 from vsync.transport.memory import MemoryHub
-from vsync.types import ClusterConfig, Peer
+from vsync.types.views import ClusterConfig, Peer
 
 CONFIG = ClusterConfig(
     "prod",

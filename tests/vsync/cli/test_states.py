@@ -22,7 +22,7 @@ from vsync.replication import admin
 from vsync.replication.importing.file import read
 from vsync.services.states import quotas
 from vsync.transport.memory import MemoryHub
-from vsync.types import REPLICA_DATA
+from vsync.types.views import REPLICA_DATA
 
 
 def started(folder, peers):

@@ -11,7 +11,7 @@ from vsync.client import send_buffer as outgoing
 from vsync.client.send_buffer import SendBuffer
 from vsync.errors import Backpressure, MessageTooLarge, NotConnected, NotMember, RequestFailed
 from vsync.ipc.channel import OnReply
-from vsync.types import MAX_MESSAGE
+from vsync.types.views import MAX_MESSAGE
 
 
 class Wire:

@@ -8,8 +8,8 @@ import pytest
 
 from vsync.config.file import load, with_paths
 from vsync.errors import ConfigError
-from vsync.settings import Settings
 from vsync.transport.cluster_key import create_key_file
+from vsync.types.settings import Settings
 
 CONFIGS = Path(__file__).parents[3] / "configs"
 
@@ -90,7 +90,7 @@ def test_a_token_need_not_linger(tmp_path: Path) -> None:
 
 
 def test_quorum(tmp_path: Path) -> None:
-    from vsync.types import QuorumConfig
+    from vsync.types.views import QuorumConfig
 
     assert load(write(tmp_path, GOOD)).cluster.quorum == QuorumConfig() == QuorumConfig("majority")
     text = '\n[quorum]\npolicy = "last_man_standing"\nwait_for_all = true\nauto_tie_breaker = true\n'

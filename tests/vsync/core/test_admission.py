@@ -6,9 +6,9 @@ from dlm.modes import EX, NL
 from dlm.table.bodies import Cause
 from dlm.table.messages import Kind
 from tests.live.cores import Cores
-from vsync import limits
 from vsync.core.admission import LEAST, LEAST_WINDOW, MOST_WINDOW, TARGET
 from vsync.service import Credentials
+from vsync.types import limits
 
 GREEDY, OTHER = 7, 8  #: sessions of two users
 FIRST = 10_000  #: a handle number that ``SlowCores.locks`` does not reach

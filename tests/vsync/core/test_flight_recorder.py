@@ -43,7 +43,7 @@ from vsync.runtime.recordings import Recordings
 from vsync.testing.events import Delivered, Viewed
 from vsync.testing.replay import Divergence, Rerun, check_rules, rerun
 from vsync.transport.memory import MemoryHub
-from vsync.types import ClusterConfig, Peer
+from vsync.types.views import ClusterConfig, Peer
 
 pytestmark = pytest.mark.long
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from tests.live.cores import Cores
-from vsync import limits
 from vsync.core.under_way import UnderWay
 from vsync.service import Credentials
+from vsync.types import limits
 
 
 @pytest.mark.parametrize(("size", "most"), [(1, limits.MESSAGES), (limits.MESSAGE_BYTES // 8, 8)])

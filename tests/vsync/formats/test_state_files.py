@@ -11,7 +11,7 @@ from vsync.keystore import sealed
 from vsync.keystore.wishes import Wishes
 from vsync.ring.state_record import StateRecord
 from vsync.services.groups.stored import Expected, Stored
-from vsync.types import RingId
+from vsync.types.views import RingId
 
 RECORD = StateRecord(11, (), RingId(8, 2), 77)
 WISHES = Wishes(("a:7410",), KEY, 3, 60_000, True, "n", ("b:7410",))

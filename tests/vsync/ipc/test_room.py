@@ -12,13 +12,13 @@ import pytest
 from tests.vsync.bare_sessions import HELLO, read_frames
 from tests.vsync.served import Served
 from tests.waiting import until
-from vsync import limits
 from vsync.core.core import Push, Reply
 from vsync.errors import NotConnected, RequestFailed
 from vsync.ipc import server, socket_session, turns
 from vsync.ipc.framing import encode
 from vsync.ipc.socket_channel import connect
-from vsync.limits import Limit
+from vsync.types import limits
+from vsync.types.limits import Limit
 
 ROOT, ANN, BOB, CAT = 0, *(os.geteuid() + number for number in (1, 2, 3))
 

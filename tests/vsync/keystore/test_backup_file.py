@@ -14,8 +14,8 @@ from vsync import cli
 from vsync.errors import ConfigError
 from vsync.helpers.clock import EPOCH_2024_S
 from vsync.keystore.backup import Backup, FormerNode, read_backup
-from vsync.settings import Settings
 from vsync.setup.restore import first_ring
+from vsync.types.settings import Settings
 
 CLOCK = 1_000_000
 NODES = (FormerNode("a", ("10.0.0.1:7410", "10.1.0.1:7410")),)

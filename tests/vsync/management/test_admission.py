@@ -14,7 +14,7 @@ from vsync.keystore.contents import Invited
 from vsync.management.admission import admit
 from vsync.quorum.due_votes import Due, still_due
 from vsync.quorum.node_changes import Change, Situation, changed
-from vsync.settings import QuorumConfig
+from vsync.types.settings import QuorumConfig
 
 EXPIRES = 1000
 HOST = {"number": b"1", "host": b"secret", "name": "new", "addresses": ["10.0.0.9:7410"], "was": 0, "cluster": b""}

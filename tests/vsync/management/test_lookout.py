@@ -7,7 +7,7 @@ import pytest
 from vsync.management import lookout
 from vsync.management.lookout import CALM_S, CONFIRM_S, Lookout
 from vsync.management.own_node import Standing
-from vsync.node_list import NodeList, Peer
+from vsync.types.node_list import NodeList, Peer
 
 NODES = tuple(range(1, 17))
 NODE_LIST = NodeList.of_file(tuple(Peer(node, f"n{node}", (f"192.0.2.{node}:7410",), 1) for node in NODES))

@@ -12,7 +12,7 @@ from vsync.management.autopilot import runtime
 from vsync.management.on_demand import OnDemand
 from vsync.quorum.due_votes import Due
 from vsync.quorum.node_changes import Change
-from vsync.types import NO_RING, Entry, Member, QuorumResult, RingId, View
+from vsync.types.views import NO_RING, Entry, Member, QuorumResult, RingId, View
 
 STORE = replace(WITH_AUTOPILOT, node_pem=first_store(WITH_AUTOPILOT.keys).node_pem)
 

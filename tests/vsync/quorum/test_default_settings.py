@@ -8,8 +8,8 @@ from tests.lab.ring.simulator.cluster import SimCluster
 from tests.lab.ring.simulator.host import SESSION
 from vsync.quorum.default_settings import FILE_DEFAULTS, defaults_of
 from vsync.services.settings import file_differences
-from vsync.settings import ANSWER, KEEP, Settings
-from vsync.types import NO_RING, Entry, Member
+from vsync.types.settings import ANSWER, KEEP, Settings
+from vsync.types.views import NO_RING, Entry, Member
 
 FORMER, DEFAULTS = (0, "delivery"), (10_000, "stable")
 

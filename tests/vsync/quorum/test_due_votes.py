@@ -9,10 +9,10 @@ from itertools import combinations
 import pytest
 
 from tests.vsync.key_stores import managed_list
-from vsync.node_list import NodeList
 from vsync.quorum.due_votes import Due, lasting_votes, next_vote, still_due
 from vsync.quorum.node_changes import Change, Situation, changed
-from vsync.settings import QuorumConfig
+from vsync.types.node_list import NodeList
+from vsync.types.settings import QuorumConfig
 
 State = tuple[tuple[int, ...], tuple[Due, ...]]  #: the votes of node 1, 2, …, and what is due
 POLICIES = [QuorumConfig(policy) for policy in ("majority", "last_man_standing", "two_node", "none", "manual")]

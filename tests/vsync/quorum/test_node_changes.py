@@ -16,15 +16,15 @@ from hypothesis import strategies as st
 from tests.lab.ring.mutants import MUTANTS
 from tests.mutation import fails_with, named, reverted
 from vsync.errors import RequestFailed
-from vsync.node_list import ADOPTING, NodeList, differences, own_addresses
 from vsync.quorum import manual, policy
 from vsync.quorum.counted_node_list import assign_votes, node_list_of
 from vsync.quorum.node_changes import RULES, Change, Situation, changed, overlap
 from vsync.quorum.policy import ADMITTED_ASIDE, REMOVED, MemberFlags, evaluate
 from vsync.ring.state_record import PendingView, StateRecord
-from vsync.settings import FILE_SETTINGS, QuorumConfig, Settings
-from vsync.timing import Timing
-from vsync.types import NO_RING, Entry, Member, Peer, RingId
+from vsync.types.node_list import ADOPTING, NodeList, differences, own_addresses
+from vsync.types.settings import FILE_SETTINGS, QuorumConfig, Settings
+from vsync.types.timing import Timing
+from vsync.types.views import NO_RING, Entry, Member, Peer, RingId
 
 
 def peer(node: int, votes: int = 1, *addresses: str) -> Peer:

@@ -10,10 +10,10 @@ import pytest
 
 from tests.vsync.key_stores import FULL, managed_list
 from vsync.errors import RequestFailed
-from vsync.node_list import ADOPTING, NodeList
 from vsync.quorum.node_changes import Change, Situation, changed
 from vsync.ring.state_record import PendingView, StateRecord
-from vsync.types import RingId
+from vsync.types.node_list import ADOPTING, NodeList
+from vsync.types.views import RingId
 
 MANAGED = managed_list(1, 1, 1)
 NOT_KEEPING = MANAGED.settings.with_keep(0)  # a keep time has the newer format of the list too

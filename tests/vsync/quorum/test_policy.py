@@ -21,7 +21,7 @@ from vsync.quorum.policy import (
     policy_flags,
     voter_set_of,
 )
-from vsync.types import NO_RING, POLICIES, Entry, Member, QuorumConfig, QuorumResult, RingId
+from vsync.types.views import NO_RING, POLICIES, Entry, Member, QuorumConfig, QuorumResult, RingId
 
 LINE = 77  #: a lineage
 MAJORITY = QuorumConfig()

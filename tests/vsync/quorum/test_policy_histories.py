@@ -16,15 +16,15 @@ import pytest
 
 from tests.mutation import fails_with, reverted
 from vsync.errors import RequestFailed
-from vsync.node_list import NodeList, Peer
 from vsync.quorum import policy
 from vsync.quorum.counted_node_list import assign_votes, node_list_of
 from vsync.quorum.node_changes import Change, Situation, changed
 from vsync.quorum.policy import ADMITTED_ASIDE, evaluate, policy_flags, voter_set_of
 from vsync.ring.membership.node_lists import is_predecessor
-from vsync.settings import FILE_SETTINGS, QuorumConfig, Settings
-from vsync.timing import Timing
-from vsync.types import NO_RING, Entry, Member, RingId
+from vsync.types.node_list import NodeList, Peer
+from vsync.types.settings import FILE_SETTINGS, QuorumConfig, Settings
+from vsync.types.timing import Timing
+from vsync.types.views import NO_RING, Entry, Member, RingId
 
 MOST_DISKS = 11
 STEPS = 20

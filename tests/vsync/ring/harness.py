@@ -23,7 +23,7 @@ from collections.abc import Callable
 
 from vsync.ring import Deliver, Engine, Install, LogEvent, Persist, Send, Stopped
 from vsync.ring.outputs import Output
-from vsync.types import NO_RING, ClusterConfig, Peer, Timing
+from vsync.types.views import NO_RING, ClusterConfig, Peer, Timing
 from vsync.wire.frames import FrameType
 
 NOTHING = (1, {}, 0, NO_RING)  #: an entry of the layers above: one vote, nothing else

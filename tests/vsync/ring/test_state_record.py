@@ -6,7 +6,7 @@ import msgpack
 import pytest
 
 from vsync.ring.state_record import PendingView, StateRecord
-from vsync.types import RingId
+from vsync.types.views import RingId
 
 
 def test_round_trip() -> None:

@@ -35,7 +35,7 @@ from vsync.ring.outputs import LogEvent, Persist, Send, Stopped
 from vsync.runtime.state_directory import MemoryStorage, StateDirectory
 from vsync.service import Service
 from vsync.transport.memory import MemoryHub
-from vsync.types import ClusterConfig
+from vsync.types.views import ClusterConfig
 
 
 @pytest.fixture

@@ -18,7 +18,7 @@ pytestmark = pytest.mark.live
 
 HEAD = """
 import os, signal, sys, threading, warnings, vsync
-from vsync.types import Timing
+from vsync.types.views import Timing
 warnings.simplefilter("ignore", DeprecationWarning)
 config = vsync.ClusterConfig("t", 1, (vsync.Peer(1, "a", ("127.0.0.1:{port}",)),), {timing!r})
 node = vsync.Node(config=config, process={process})

@@ -12,7 +12,7 @@ from vsync.cli import render_facts
 from vsync.runtime.overview import Overview
 from vsync.services.view_history import VIEWS, ViewHistory
 from vsync.transport.facts import FactExchange, decode_facts, encode_facts
-from vsync.types import ClusterConfig, Member, Peer, QuorumResult, RingId, View
+from vsync.types.views import ClusterConfig, Member, Peer, QuorumResult, RingId, View
 
 SECOND = 1_000_000
 

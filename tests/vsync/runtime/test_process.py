@@ -21,7 +21,7 @@ from tests.waiting import until
 from vsync.client.events import Message
 from vsync.errors import ConfigError, ForkedProcess, NotConnected, StateDirectoryError, TransportError
 from vsync.transport.memory import MemoryHub
-from vsync.types import ClusterConfig, Peer
+from vsync.types.views import ClusterConfig, Peer
 
 pytestmark = pytest.mark.live
 
@@ -238,7 +238,7 @@ def test_in_a_forked_process_it_is_foreign(node: vsync.Node) -> None:
 
 PARENT = """
 import os, sys, time, tempfile, vsync
-from vsync.types import ClusterConfig, Peer, Timing
+from vsync.types.views import ClusterConfig, Peer, Timing
 tempfile.tempdir = sys.argv[1]
 config = ClusterConfig("test", 1, (Peer(1, "n1", (f"127.0.0.1:{sys.argv[2]}",)),), TIMING)
 node = vsync.Node(config=config, process=True).start()

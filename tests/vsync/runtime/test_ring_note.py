@@ -12,7 +12,7 @@ from tests.timers import timers
 from tests.vsync.running import cluster, wait_for_members
 from vsync.runtime.ring_note import RingNote
 from vsync.transport.memory import MemoryHub
-from vsync.types import ClusterConfig
+from vsync.types.views import ClusterConfig
 
 CLOCK = 1000
 CONFIG = ClusterConfig("noted", 1, cluster().peers[:1])

@@ -14,7 +14,7 @@ from vsync.runtime.state_directory import StateDirectory
 from vsync.services.groups.epochs import Knowledge
 from vsync.services.groups.last_claims import Claims
 from vsync.services.groups.stored import Expected, Stored
-from vsync.types import RingId
+from vsync.types.views import RingId
 
 NO_PROCESS = (1 << 22) + 1  # above the limit of Linux
 #: A whole file, as a graceful stop writes it. Users have such files, so never change this one.

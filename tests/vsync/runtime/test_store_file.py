@@ -19,7 +19,7 @@ from vsync.runtime.state_directory import StateDirectory, delete_node
 from vsync.runtime.store_file import StoreFile
 from vsync.store.copies import EMPTY, Copy, Stamp
 from vsync.store.store import WriteRows
-from vsync.types import RingId
+from vsync.types.views import RingId
 
 STAMP = Stamp(RingId(9, 1), 5)
 ROWS = {b"\0job": b"ran", b"space": b"options"}

@@ -15,7 +15,7 @@ from vsync.runtime.state_directory import StateDirectory, delete_node
 from vsync.store.blocks import PLENTY, RESERVE_BYTES, ReadBlock, key_of
 from vsync.store.copies import Copy, Stamp
 from vsync.store.store import WriteRows
-from vsync.types import RingId
+from vsync.types.views import RingId
 
 MB = 1 << 20
 STAMP = Stamp(RingId(9, 1), 5)

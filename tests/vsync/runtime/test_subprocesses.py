@@ -23,7 +23,7 @@ from vsync.core.core import Core
 from vsync.runtime.recordings import Recordings
 from vsync.runtime.subprocesses import OUTPUT_LIMIT, Subprocesses
 from vsync.service import Kill, Service, Spawn
-from vsync.types import ClusterConfig
+from vsync.types.views import ClusterConfig
 
 SECOND = 1_000_000
 LONG = 60 * SECOND

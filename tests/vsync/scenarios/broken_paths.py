@@ -9,7 +9,7 @@ from tests.lab.ring.frame_faults import TYPE_AT
 from tests.lab.ring.simulator.cluster import SimCluster
 from tests.lab.ring.simulator.options import quiet
 from vsync.ring import State
-from vsync.settings import QuorumConfig
+from vsync.types.settings import QuorumConfig
 from vsync.wire.frames import FrameType
 
 WITHOUT_ROLL_CALL = "none"  #: a quorum policy under which only the rules of Gather fail members

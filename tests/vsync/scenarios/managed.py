@@ -8,7 +8,7 @@ from tests.lab.ring.faults.key_stores import KeyStores
 from tests.lab.ring.simulator.cluster import SimCluster
 from tests.lab.ring.simulator.options import LinkOptions, quiet, scaled
 from tests.lab.ring.simulator.plugin import Plugin
-from vsync.types import QuorumConfig
+from vsync.types.views import QuorumConfig
 
 
 class Cluster(Plugin):

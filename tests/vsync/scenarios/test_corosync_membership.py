@@ -9,7 +9,7 @@ import pytest
 from tests.lab.ring.simulator.cluster import SimCluster
 from tests.vsync.scenarios.world import PASS, World
 from vsync.ring import Reason, State
-from vsync.types import MAX_MESSAGE, Timing
+from vsync.types.views import MAX_MESSAGE, Timing
 from vsync.wire.frames import Token, encode_token
 
 

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.vsync.scenarios.broken_paths import WITHOUT_ROLL_CALL, both, broken, cluster_under
-from vsync.timing import Timing
+from vsync.types.timing import Timing
 
 #: Seconds after the view change has begun: around the first JOINs, and around their repetition.
 MOMENTS = [*(step * 0.0001 for step in range(15)), *(0.05 + step * 0.0007 for step in range(15))]

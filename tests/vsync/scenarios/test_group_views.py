@@ -13,7 +13,7 @@ from vsync import Message, Part, View
 from vsync.client.membership import Membership
 from vsync.client.watch import Watching
 from vsync.ipc.reply import Reply
-from vsync.types import QuorumConfig
+from vsync.types.views import QuorumConfig
 
 
 class World(SessionsPlugin):

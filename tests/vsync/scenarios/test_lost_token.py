@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from tests.vsync.scenarios.broken_paths import WITHOUT_ROLL_CALL, broken, pauses
-from vsync.timing import Timing
+from vsync.types.timing import Timing
 
 SOON_S = Timing().token_retransmit / 4e6
 

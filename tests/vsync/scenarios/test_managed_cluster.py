@@ -11,10 +11,10 @@ from tests.effort import FRESH_SEED, effort
 from tests.lab.ring.simulator.host import SESSION
 from tests.mutation import fails_with, reverted
 from tests.vsync.scenarios.managed import Cluster
-from vsync.node_list import DIGEST_BYTES
 from vsync.quorum.policy import _awaits_primary_view
 from vsync.services.status import MANAGEMENT_VERBS
 from vsync.testing.violation import Violation
+from vsync.types.node_list import DIGEST_BYTES
 
 POLICIES = ["majority", "last_man_standing"]
 

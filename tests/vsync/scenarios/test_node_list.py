@@ -23,7 +23,7 @@ from vsync.ring.membership import node_lists
 from vsync.ring.state_record import StateRecord
 from vsync.services.nodes import NodesService
 from vsync.testing.events import Noted
-from vsync.types import Member, Peer, QuorumConfig, View
+from vsync.types.views import Member, Peer, QuorumConfig, View
 from vsync.wire.membership_frames import NodeListFrame
 
 

@@ -6,7 +6,7 @@ import pytest
 
 from tests.vsync.scenarios.world import LOSE, PASS, World
 from vsync.ring import State
-from vsync.types import RingId
+from vsync.types.views import RingId
 from vsync.wire.frames import Token, encode_token
 from vsync.wire.membership_frames import Commit, encode_commit
 

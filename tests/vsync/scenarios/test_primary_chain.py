@@ -19,7 +19,7 @@ from vsync.quorum.policy import MemberFlags, newest_primary
 from vsync.ring.membership import interrupted
 from vsync.ring.state_record import PendingView, StateRecord
 from vsync.testing.events import Noted, Viewed
-from vsync.types import QuorumConfig, RingId, View
+from vsync.types.views import QuorumConfig, RingId, View
 from vsync.wire.frames import MAX_RING_SEQ
 from vsync.wire.membership_frames import Commit, CommitEntry
 

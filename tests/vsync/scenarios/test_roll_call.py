@@ -7,12 +7,12 @@ import pytest
 from tests.lab.ring.frame_faults import TYPE_AT
 from tests.vsync.scenarios.broken_paths import both, primary
 from tests.vsync.scenarios.sick_nodes import isolate, kill, running, stayed_together, total, until_primary
-from vsync.presets import CALM
 from vsync.ring.roll_call.pace import pace_of
 from vsync.ring.roll_call.state import RollCall
 from vsync.ring.roll_call.verdict import Evidence
-from vsync.settings import QuorumConfig
-from vsync.timing import Timing
+from vsync.types.presets import CALM
+from vsync.types.settings import QuorumConfig
+from vsync.types.timing import Timing
 from vsync.wire.call_frame import Grade
 from vsync.wire.frames import FrameType
 

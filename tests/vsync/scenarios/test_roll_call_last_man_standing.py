@@ -3,7 +3,7 @@
 from tests.lab.ring.simulator.host import SESSION
 from tests.vsync.scenarios.broken_paths import primary
 from tests.vsync.scenarios.sick_nodes import flap, isolate, kill, running, sick, until_primary
-from vsync.settings import QuorumConfig
+from vsync.types.settings import QuorumConfig
 
 POLICY = QuorumConfig(policy="last_man_standing")
 

@@ -13,7 +13,7 @@ from tests.lab.ring.states.plan import Plan
 from tests.lab.ring.states.world import World
 from tests.mutation import fails_with, reverted
 from vsync.services.states.log import Log
-from vsync.types import QuorumConfig
+from vsync.types.views import QuorumConfig
 
 #: Each write becomes a block, and only the disk has it.
 BLOCKS = {"vsync.services.states.catalog.TAIL_BYTES": 1, "vsync.store.blocks.CACHE_BYTES": 0}

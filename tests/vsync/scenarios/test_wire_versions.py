@@ -15,7 +15,7 @@ from tests.lab.ring.simulator.options import quiet
 from tests.vsync.scenarios.broken_paths import pauses, primary
 from vsync.core.core import Core
 from vsync.ring import engine_state
-from vsync.timing import Timing
+from vsync.types.timing import Timing
 from vsync.wire.versions import RELEASE_ASIDE, SPOKEN_VERSION
 
 

@@ -8,7 +8,7 @@ from tests.lab.ring.simulator.cluster import SimCluster
 from tests.lab.ring.simulator.options import quiet
 from vsync.quorum.policy import newest_primary
 from vsync.ring import State
-from vsync.types import QuorumConfig
+from vsync.types.views import QuorumConfig
 
 
 def restarted(cluster):

@@ -19,7 +19,7 @@ from tests.vsync.ring.harness import Story
 from vsync.ring import Deliver, Engine, Install, LogEvent
 from vsync.ring.outputs import Configuration, Output
 from vsync.ring.states import State
-from vsync.types import ClusterConfig, RingId
+from vsync.types.views import ClusterConfig, RingId
 from vsync.wire.frames import FrameType
 
 __all__ = ["LOSE", "PASS", "TWICE", "World"]

@@ -4,7 +4,7 @@ import pytest
 
 from vsync.core.core import Core, Reply
 from vsync.service import Credentials
-from vsync.types import ClusterConfig, Peer
+from vsync.types.views import ClusterConfig, Peer
 
 
 @pytest.mark.parametrize(

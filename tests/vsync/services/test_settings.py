@@ -10,10 +10,10 @@ import pytest
 
 from tests.lab.ring.simulator.cluster import SimCluster
 from tests.lab.ring.simulator.host import SESSION
-from vsync.node_list import NodeList, Peer
 from vsync.ring.state_record import StateRecord
-from vsync.settings import QuorumConfig, Settings
-from vsync.timing import Timing
+from vsync.types.node_list import NodeList, Peer
+from vsync.types.settings import QuorumConfig, Settings
+from vsync.types.timing import Timing
 
 DEFAULT = Settings(Timing(keep=0), QuorumConfig(), "delivery")
 SHORT, LONG = 2_000_000, 5_000_000

@@ -7,7 +7,7 @@ from typing import Any
 from vsync.core.core import Core, Push, Reply
 from vsync.ring import LogEvent, Persist
 from vsync.service import Credentials
-from vsync.types import ClusterConfig, Peer
+from vsync.types.views import ClusterConfig, Peer
 
 PEERS = tuple(Peer(n, f"n{n}", (f"127.0.0.1:{7000 + n}",), votes) for n, votes in ((1, 2), (2, 1), (3, 1)))
 OWNER = 500

@@ -17,7 +17,7 @@ from vsync.store.copies import (
     is_quorum,
     without_disks,
 )
-from vsync.types import NO_RING, QuorumResult
+from vsync.types.views import NO_RING, QuorumResult
 
 UPGRADED = Announcement(EMPTY, False, True)
 STANDING = PolicyFlags.LAST_MAN_STANDING

@@ -8,7 +8,7 @@ from tests.vsync.store_views import FORMER, KEY, LAST, NEW, PRESENT, view_of
 from vsync.errors import FrameError
 from vsync.store.copies import Copy, Stamp
 from vsync.store.store import LISTEN_US, REPAIR_US, STALL_US, Store
-from vsync.types import ClusterConfig, Member, Peer, RingId
+from vsync.types.views import ClusterConfig, Member, Peer, RingId
 from vsync.wire.frames import HEADER_SIZE, pack
 from vsync.wire.report_frame import Report, decode_report, encode_report
 

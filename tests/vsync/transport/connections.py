@@ -10,7 +10,7 @@ import zmq
 
 from vsync.helpers.clock import boot_us
 from vsync.transport import Transport
-from vsync.types import ClusterConfig, Peer
+from vsync.types.views import ClusterConfig, Peer
 
 
 def configuration(node: int, *addresses: tuple[int, ...]) -> ClusterConfig:

@@ -11,7 +11,7 @@ from vsync.helpers.clock import boot_us
 from vsync.transport import Transport
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.config import TransportConfig, open_transport
-from vsync.types import ClusterConfig, Peer
+from vsync.types.views import ClusterConfig, Peer
 
 
 def configuration(node: int, ports: list[int], host: str = "127.0.0.1", links: int = 1) -> ClusterConfig:

@@ -11,7 +11,7 @@ from tests.vsync.transport.connections import until
 from tests.vsync.transport.networks import network, receive, settle
 from tests.vsync.transport.ports import free_ports
 from vsync.transport.bundles import MAX_BYTES, MAX_FRAMES, by_receiver, encode_bundle
-from vsync.types import Member
+from vsync.types.views import Member
 from vsync.wire.frames import FrameType, cluster_tag, encode_header
 
 DATA, TOKEN, JOIN, COMMIT = (encode_header(FrameType(n), cluster_tag("test"), Member(1, 1)) for n in range(1, 5))

@@ -16,7 +16,7 @@ from vsync.helpers.clock import boot_us
 from vsync.transport.cluster_key import ClusterKey, create_key_file
 from vsync.transport.config import TransportConfig, open_transport
 from vsync.transport.host_names import HostNames
-from vsync.types import ClusterConfig, Peer
+from vsync.types.views import ClusterConfig, Peer
 
 pytestmark = [pytest.mark.usefixtures("hurry"), pytest.mark.long]
 

@@ -20,7 +20,7 @@ from vsync.helpers.clock import boot_us
 from vsync.transport.config import TransportConfig, open_transport
 from vsync.transport.key_change import Keys, obstacle
 from vsync.transport.udp_encryption import AuthenticationFailed
-from vsync.types import Member
+from vsync.types.views import Member
 from vsync.wire.frames import FrameType, cluster_tag, encode_header
 
 STEPS = [Keys(OLD), Keys(OLD, next_key=NEW), Keys(NEW, previous_key=OLD), Keys(NEW)]

@@ -14,7 +14,7 @@ from vsync.transport import Transport
 from vsync.transport.config import TransportConfig, open_transport
 from vsync.transport.memory import MemoryHub
 from vsync.transport.udp import ENCAPSULATION, UdpTransport
-from vsync.types import ClusterConfig, Peer
+from vsync.types.views import ClusterConfig, Peer
 
 NETWORKS = ["zmq", "zmq key", "zmq key links", "udp", "udp key", "udp key links"]
 

@@ -15,7 +15,7 @@ from vsync.transport import Transport
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.config import TransportConfig, open_transport
 from vsync.transport.link_monitor import LinkTiming
-from vsync.types import ClusterConfig, Peer
+from vsync.types.views import ClusterConfig, Peer
 
 KEY = ClusterKey(bytes(32))
 Relay = TcpRelay | UdpRelay

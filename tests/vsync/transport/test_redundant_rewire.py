@@ -16,7 +16,7 @@ from vsync.helpers.clock import boot_us
 from vsync.transport import Transport
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.config import TransportConfig, open_transport
-from vsync.types import ClusterConfig, Member, Peer, RingId
+from vsync.types.views import ClusterConfig, Member, Peer, RingId
 from vsync.wire.frames import FrameType, cluster_tag, encode_header
 from vsync.wire.membership_frames import MergeDetect, NodeInfo, encode_merge_detect
 

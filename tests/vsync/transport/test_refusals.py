@@ -11,14 +11,14 @@ import pytest
 from tests.vsync.transport.connections import closing, connected, turn, until
 from tests.vsync.transport.ports import free_ports
 from vsync.errors import TransportError
-from vsync.status.problem import Problem
 from vsync.transport import Transport
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.config import TransportConfig, open_transport
 from vsync.transport.refusals import SHOWN_US, Refusals
 from vsync.transport.udp import ENCAPSULATION
 from vsync.transport.udp_encryption import OVERHEAD, Encryptor
-from vsync.types import ClusterConfig, Peer
+from vsync.types.status.problem import Problem
+from vsync.types.views import ClusterConfig, Peer
 
 pytestmark = pytest.mark.long
 

@@ -20,7 +20,7 @@ from vsync.helpers.text_table import say
 if TYPE_CHECKING:
     from vsync.keystore.backup import Backup
     from vsync.setup.place import Place
-    from vsync.status.node import Status
+    from vsync.types.status.node import Status
 
 _ACCEPT = (
     "Job records, counters and lockspaces are {state}, so a job could run again and a number could repeat. Jobs "

@@ -13,7 +13,7 @@ from vsync.cli.options import print_json, seconds
 from vsync.cli.render import when_votes_come
 from vsync.helpers.text_table import say
 from vsync.keystore import ports
-from vsync.node_list import parse_address
+from vsync.types.node_list import parse_address
 
 if TYPE_CHECKING:
     from vsync.setup.place import Place

@@ -9,7 +9,7 @@ import click
 from vsync.cli.host.common import directory_option, json_option, tell, wait_option
 from vsync.cli.options import EXIT_NOT_PRIMARY, print_json, seconds
 from vsync.errors import ConfigError, VsyncError
-from vsync.status.lifecycle import Command
+from vsync.lifecycle import Command
 
 if TYPE_CHECKING:
     from vsync.setup.place import Place

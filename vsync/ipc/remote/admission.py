@@ -20,7 +20,7 @@ from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from vsync import limits
+from vsync.types import limits
 
 LISTENER = -1  #: Stands for the listening socket among the numbers of connections.
 MAX_PENDING = 128  #: One more connection displaces the oldest one of the address that has the most.

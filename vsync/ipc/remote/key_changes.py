@@ -19,7 +19,7 @@ from vsync.errors import ConfigError
 from vsync.helpers.files import as_text, read_file
 from vsync.ipc.remote.key_list import MAX_ID, OPERATOR_MARK, ClientKey, KeyList, key_fingerprint, read_key_list
 from vsync.ipc.remote.tls import certificates_in
-from vsync.node_list import NAME
+from vsync.types.node_list import NAME
 
 MAX_KEYS = 1000
 

@@ -16,12 +16,12 @@ from collections import Counter, deque
 from collections.abc import Iterable, Iterator
 from typing import Generic, TypeVar
 
-from vsync import limits
 from vsync.errors import ProtocolError
 from vsync.ipc.framing import decode, encode
 from vsync.ipc.portability import without_sigpipe
 from vsync.ipc.server import RECEIVE, TURN_S
 from vsync.ipc.socket_session import SocketSession
+from vsync.types import limits
 
 _LEASE = encode(["lease", 0])[4:-1]  # between the length of the frame and the time
 

@@ -10,8 +10,8 @@ from __future__ import annotations
 from vsync.keystore.autopilot import Identity
 from vsync.keystore.folder import StoredNode
 from vsync.management.autopilot.greetings import Running, Verdict
-from vsync.node_list import NodeList
-from vsync.status.node import ConflictKind
+from vsync.types.node_list import NodeList
+from vsync.types.status.node import ConflictKind
 
 
 def is_newer(seed: Running, stored: StoredNode) -> bool:

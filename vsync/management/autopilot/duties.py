@@ -21,9 +21,9 @@ from vsync.management.certificates import seeker_secret
 from vsync.management.changes import PASSING, Changes, Draft, keep_trying
 from vsync.management.local_store import LocalStore
 from vsync.management.own_node import OwnNode, Standing
-from vsync.node_list import NodeList
 from vsync.transport.cluster_key import ClusterKey
-from vsync.types import View
+from vsync.types.node_list import NodeList
+from vsync.types.views import View
 
 ENTER_S = 4.0  #: then the host tries another member
 LOOK_S = 0.5  #: between two looks at the clock while a node is absent

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 from vsync.helpers.shapes import COUNT, PAIR, either, fits
 from vsync.keystore.autopilot import MOST_EXPECTED, Identity
 from vsync.keystore.folder import StoredNode
-from vsync.node_list import NodeList
+from vsync.types.node_list import NodeList
 
 
 class Founder(NamedTuple):

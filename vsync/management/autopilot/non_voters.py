@@ -13,9 +13,9 @@ from vsync.keystore.autopilot import VOTERS, Identity
 from vsync.keystore.contents import KeyStore
 from vsync.management.changes import Draft
 from vsync.management.own_node import Standing
-from vsync.node_list import NodeList
 from vsync.quorum.due_votes import Due, still_due
 from vsync.quorum.node_changes import Change
+from vsync.types.node_list import NodeList
 
 _NOTE = 1 << 63  #: in ``Identity.added``; no node list reaches this version
 

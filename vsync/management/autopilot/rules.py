@@ -21,10 +21,10 @@ from vsync.management.autopilot import non_voters
 from vsync.management.autopilot.greetings import Verdict
 from vsync.management.changes import Draft
 from vsync.management.own_node import Standing
-from vsync.node_list import NodeList, Peer
 from vsync.quorum.due_votes import Due
 from vsync.quorum.node_changes import Change, overlap
 from vsync.transport.cluster_key import ClusterKey
+from vsync.types.node_list import NodeList, Peer
 
 MOST_RETIRED = 1000  #: the hosts of earlier ones need an operator, like those that an operator has removed
 ENTRY_VALID_S = 3600  #: for about this time, a host that repeats its request gets the same node

@@ -36,10 +36,10 @@ from vsync.keystore.folder import StoredNode
 from vsync.management.autopilot.conflicts import conflict, dismisses, is_newer
 from vsync.management.autopilot.greetings import Former, Founder, Founding, Greeting, Newcomer, Running, Verdict
 from vsync.management.autopilot.rules import entry_number, free_name
-from vsync.node_list import MAX_BYTES, NodeList, Peer
-from vsync.settings import Settings
-from vsync.status.node import ConflictKind
 from vsync.transport.cluster_key import ClusterKey
+from vsync.types.node_list import MAX_BYTES, NodeList, Peer
+from vsync.types.settings import Settings
+from vsync.types.status.node import ConflictKind
 
 #: By address: the greeting, or the reason why there is none.
 Answers = Mapping[str, Greeting | str]

@@ -15,7 +15,7 @@ from vsync.errors import RequestFailed
 from vsync.helpers.shapes import COUNT, unpacked
 from vsync.ipc.channel import Channel
 from vsync.replication.member import Member
-from vsync.status.replicas import ReplicaRow
+from vsync.types.status.replicas import ReplicaRow
 
 _SHAPE = (str, int, str, COUNT, COUNT, [str], str, ...)
 

@@ -17,7 +17,7 @@ from vsync.errors import OutdatedMember, SnapshotError
 from vsync.replication.importing.file import Batch, Snapshot, read
 from vsync.replication.importing.proof import proven_tail
 from vsync.replication.link import NOWHERE, Answer, Place, Rank
-from vsync.types import FILE_IDS
+from vsync.types.views import FILE_IDS
 
 SnapshotPath = str | os.PathLike[str] | None
 

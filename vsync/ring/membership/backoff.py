@@ -5,7 +5,7 @@ from __future__ import annotations
 from vsync.ring.engine_state import EngineState
 from vsync.ring.membership import node_lists, survey
 from vsync.ring.roll_call import probation
-from vsync.types import Member
+from vsync.types.views import Member
 
 MAX_BACKOFF = 4  #: token timeouts between two attempts, at most
 REMEMBERED = 8  #: a delay is forgotten after this many times its length

@@ -15,13 +15,13 @@ from __future__ import annotations
 from dataclasses import replace
 
 from vsync.errors import FrameError
-from vsync.node_list import NodeList
 from vsync.ring.engine_state import EngineState, Forming
 from vsync.ring.membership import admission, interrupted, node_lists, recovery
 from vsync.ring.ordering import token_visit
 from vsync.ring.ordering.window import RingWindow
 from vsync.ring.states import State, Timer
-from vsync.types import Member, RingId
+from vsync.types.node_list import NodeList
+from vsync.types.views import Member, RingId
 from vsync.wire.frames import FrameType, Token
 from vsync.wire.membership_frames import Commit, CommitEntry, decode_commit, encode_commit
 

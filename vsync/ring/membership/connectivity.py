@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Set
 
-from vsync.types import Member
+from vsync.types.views import Member
 from vsync.wire.membership_frames import Row
 
 EXACT = 20  #: candidates up to which the largest clique is searched for exactly

@@ -10,7 +10,7 @@ from enum import Enum, auto
 
 from vsync.ring.engine_state import EngineState
 from vsync.ring.roll_call import budget
-from vsync.types import Member
+from vsync.types.views import Member
 
 
 class Ground(Enum):

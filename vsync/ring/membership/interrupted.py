@@ -23,7 +23,6 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 
-from vsync.node_list import NodeList
 from vsync.quorum.counted_node_list import assign_votes, node_list_of
 from vsync.quorum.policy import cluster_id_of, evaluate, known_cluster_id, voter_set_of
 from vsync.ring.engine_state import EngineState, Forming
@@ -31,7 +30,8 @@ from vsync.ring.membership import node_lists
 from vsync.ring.ordering.window import RingWindow
 from vsync.ring.outputs import Configuration
 from vsync.ring.state_record import PendingView
-from vsync.types import NO_RING, Entry, Member, RingId
+from vsync.types.node_list import NodeList
+from vsync.types.views import NO_RING, Entry, Member, RingId
 from vsync.wire.membership_frames import Commit, RecoveredView
 
 MAX_NOT_RECOVERED = 16  #: views that a node remembers as not recovered; a forgotten one may be confirmed in error

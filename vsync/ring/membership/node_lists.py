@@ -15,14 +15,14 @@ from collections.abc import Iterable, Mapping
 from dataclasses import replace
 
 from vsync.errors import FrameError
-from vsync.node_list import NodeList
 from vsync.quorum.policy import known_cluster_id, newest_primary, removal
 from vsync.ring.engine_state import EngineState
 from vsync.ring.membership.failure import Ground, fail
 from vsync.ring.outputs import Send, SendOnce
 from vsync.ring.state_record import StateRecord
-from vsync.status.problem import Problem
-from vsync.types import NO_RING, Entry, Member, RingId
+from vsync.types.node_list import NodeList
+from vsync.types.status.problem import Problem
+from vsync.types.views import NO_RING, Entry, Member, RingId
 from vsync.wire.frames import FrameType
 from vsync.wire.membership_frames import NodeInfo, NodeListFrame, encode_node_list
 

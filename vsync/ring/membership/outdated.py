@@ -11,7 +11,7 @@ from vsync.errors import FrameError
 from vsync.ring.engine_state import EngineState
 from vsync.ring.outputs import Outdated
 from vsync.ring.states import State
-from vsync.types import Member
+from vsync.types.views import Member
 from vsync.wire.frames import FrameType
 from vsync.wire.membership_frames import Join, encode_join
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from itertools import permutations
 from typing import NamedTuple
 
-from vsync.types import Member
+from vsync.types.views import Member
 from vsync.wire.membership_frames import Row
 
 

@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import replace
 
-from vsync.node_list import NodeList, Peer, own_addresses
 from vsync.ring.state_record import StateRecord
-from vsync.types import Member, RingId
+from vsync.types.node_list import NodeList, Peer, own_addresses
+from vsync.types.views import Member, RingId
 from vsync.wire.membership_frames import NodeListFrame
 
 

@@ -17,7 +17,7 @@ from vsync.ring.engine_state import EngineState
 from vsync.ring.membership import connectivity
 from vsync.ring.outputs import Send
 from vsync.ring.roll_call import probation
-from vsync.types import Member
+from vsync.types.views import Member
 from vsync.wire.frames import FrameType
 from vsync.wire.membership_frames import PathsFrame, encode_paths
 

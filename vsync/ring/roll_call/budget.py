@@ -13,7 +13,7 @@ from vsync.ring.engine_state import EngineState
 from vsync.ring.roll_call.pace import LEASE_PARTS, MANY_MISSED, OUTLIER, pace_of
 from vsync.ring.roll_call.verdict import Evidence, Verdict
 from vsync.ring.states import OPERATIONAL
-from vsync.types import Member
+from vsync.types.views import Member
 from vsync.wire.call_frame import Call, Grade, Symptom
 from vsync.wire.membership_frames import Join
 

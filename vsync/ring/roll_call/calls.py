@@ -13,7 +13,7 @@ from vsync.ring.roll_call import budget, probation
 from vsync.ring.roll_call.pace import pace_of
 from vsync.ring.roll_call.state import Attendance
 from vsync.ring.states import CALL_TIMER, OPERATIONAL
-from vsync.types import Member
+from vsync.types.views import Member
 from vsync.wire.call_frame import Call, Symptom, encode_call
 from vsync.wire.frames import FrameType
 

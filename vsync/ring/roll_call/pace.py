@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import lru_cache
 from typing import NamedTuple
 
-from vsync.timing import Timing
+from vsync.types.timing import Timing
 
 HISTORY = 20  #: calls that count for a grade
 MANY_MISSED = HISTORY // 2  #: of those calls; one short pause does not explain this many

@@ -10,8 +10,8 @@ from vsync.ring.engine_state import EngineState
 from vsync.ring.roll_call import budget
 from vsync.ring.roll_call.pace import OUTLIER, pace_of
 from vsync.ring.roll_call.state import Standing
-from vsync.status.node import SickNode
-from vsync.types import Member
+from vsync.types.status.node import SickNode
+from vsync.types.views import Member
 from vsync.wire.call_frame import Objection, Symptom
 from vsync.wire.membership_frames import Join
 

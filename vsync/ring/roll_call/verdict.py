@@ -14,7 +14,7 @@ from typing import NamedTuple
 from vsync.ring.membership import connectivity
 from vsync.ring.roll_call.pace import CLEARLY_SLOWER, MANY_MISSED, OUTLIER_LAG, Pace
 from vsync.ring.roll_call.state import RollCall
-from vsync.types import Member
+from vsync.types.views import Member
 from vsync.wire.call_frame import Grade, Symptom
 
 PERFECT = Grade()

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Container, Mapping
 
 from vsync.ipc.sessions import Session
-from vsync.timing import Timing
+from vsync.types.timing import Timing
 
 PASS_US = 10_000  #: leases that differ between sessions are all looked at this often
 STEP_US = 50_000  #: a deadline that moves by less is not published

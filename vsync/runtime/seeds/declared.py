@@ -13,8 +13,8 @@ from vsync.helpers.logs import get_logger
 from vsync.keystore import wishes
 from vsync.keystore.folder import Folder
 from vsync.runtime.gauges import edition
-from vsync.settings import Settings
-from vsync.status.declared import WAITED_FOR, Declared, differences, excess_ms
+from vsync.types.settings import Settings
+from vsync.types.status.declared import WAITED_FOR, Declared, differences, excess_ms
 
 _log = get_logger("vsync.seeds")
 

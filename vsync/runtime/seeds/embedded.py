@@ -22,7 +22,7 @@ from vsync.runtime.seeds.lookup import with_ports
 from vsync.runtime.seeds.supervisor import Supervisor
 from vsync.runtime.thread import LaunchSettings, NodeThread
 from vsync.transport.config import TRANSPORTS, TransportConfig
-from vsync.types import ClusterConfig, Peer
+from vsync.types.views import ClusterConfig, Peer
 
 
 def wishes_of(

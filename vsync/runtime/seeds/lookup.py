@@ -12,8 +12,8 @@ from vsync.helpers.url import host_text
 from vsync.keystore import ports
 from vsync.keystore.folder import StoredNode
 from vsync.keystore.wishes import Wishes
-from vsync.node_list import parse_address
 from vsync.transport.address import ip_version, is_loopback, may_be_elsewhere, target_of
+from vsync.types.node_list import parse_address
 
 
 def with_ports(seeds: Sequence[str], given: Sequence[str]) -> tuple[tuple[str, ...], tuple[str, ...]]:

@@ -25,11 +25,11 @@ from vsync.management.calls import PAUSE_PER_CALL_S
 from vsync.management.certificates import seeker_context, seeker_secret
 from vsync.management.messages import Request
 from vsync.management.port import JoinPort
-from vsync.node_list import parse_address
 from vsync.runtime.seeds.disk import Disk
 from vsync.runtime.seeds.runtime import HostRuntime
-from vsync.status.node import ConflictKind
 from vsync.transport.address import is_local, is_loopback
+from vsync.types.node_list import parse_address
+from vsync.types.status.node import ConflictKind
 
 ROUND_S = 5.0  #: for the lookups of a round, and again for its greetings
 RESTART_ROUND_S = 0.5  #: the same for a node that has its address, because kept locks are waiting for its start

@@ -24,7 +24,7 @@ import msgpack
 from vsync.helpers.shapes import PAIR, unpacked
 from vsync.services.groups.epochs import END_OF_RING, NO_EPOCH, Epoch
 from vsync.services.groups.messages import EPOCH, SEND, encode, pack
-from vsync.types import NO_RING, RingId, View
+from vsync.types.views import NO_RING, RingId, View
 
 ENDED_GROUPS = 1000  #: whose last claims are remembered; all nodes must agree on which epochs are later ones
 

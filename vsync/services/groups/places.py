@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from vsync.types import FILE_IDS
+from vsync.types.views import FILE_IDS
 
 PLACEHOLDER = 1 << 48  #: from this number on, a keeper only holds the place of a replica that is away
 _SPAN = len(FILE_IDS)

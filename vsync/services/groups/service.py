@@ -34,7 +34,7 @@ from vsync.services.groups.survey import MAX_REPLICAS, Surveys, replicas_of
 from vsync.services.groups.table import Table
 from vsync.services.groups.writes import has_write
 from vsync.services.known_arguments import GROUP
-from vsync.types import FILE_IDS, MAX_MESSAGE, REPLICA_DATA, Member, View, is_member_data
+from vsync.types.views import FILE_IDS, MAX_MESSAGE, REPLICA_DATA, Member, View, is_member_data
 from vsync.wire.versions import CLAIMS_ASIDE
 
 NAME_LIMIT = 128  #: bytes of a group's name, as in CPG

@@ -20,7 +20,7 @@ from vsync.services.groups.clients import Client
 from vsync.services.groups.group import Group, Process
 from vsync.services.groups.messages import SEND, encode, pack
 from vsync.services.groups.table import Table
-from vsync.types import REPLICA_DATA, Member, is_member_data
+from vsync.types.views import REPLICA_DATA, Member, is_member_data
 
 REPLICA_WAIT_US = 500_000  #: how long a node waits for its replicas
 NODE_WAIT_US = 1_500_000  #: how long the asking node waits for the other nodes

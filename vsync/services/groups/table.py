@@ -13,7 +13,7 @@ from vsync.service import Host
 from vsync.services.groups.access import READ, USE, Rules
 from vsync.services.groups.clients import Clients, Membership, Watch
 from vsync.services.groups.group import Group, Key, Process, Ring
-from vsync.types import REPLICA_DATA
+from vsync.types.views import REPLICA_DATA
 
 ROWS_PER_UNIT = 8  #: members that are looked at or sent
 BYTES_PER_UNIT = 8192

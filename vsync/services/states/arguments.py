@@ -9,7 +9,7 @@ from vsync.errors import RequestFailed
 from vsync.helpers.shapes import COUNT, either, fits
 from vsync.services.groups.service import NAME_LIMIT
 from vsync.services.states.messages import PLACE, is_list_of_bytes
-from vsync.types import MAX_MESSAGE
+from vsync.types.views import MAX_MESSAGE
 
 _VERSION, _PERMISSIONS = range(1 << 31), either(None, range(0o600, 0o1000))
 _WITHOUT_NAME = ("ls", "accept_loss")

@@ -23,7 +23,7 @@ from vsync.services.states.catalog import PASTS_KEPT, USED, Past
 from vsync.services.states.log import Log
 from vsync.services.states.messages import MARKS, NOWHERE, PLACE, Place
 from vsync.store.store import REPAIR_US
-from vsync.types import REPLICA_DATA, View
+from vsync.types.views import REPLICA_DATA, View
 
 MARKS_ASIDE = 0x100  #: in the commit token of a member that has marks of its own
 MARKS_AT_ONCE = 500

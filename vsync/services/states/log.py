@@ -40,7 +40,7 @@ from vsync.services.states.transfer import ROWS, Fetcher, serve
 from vsync.store.blocks import key_of, place_of
 from vsync.store.copies import EMPTY, Stamp
 from vsync.store.store import Store
-from vsync.types import Member, RingId, View
+from vsync.types.views import Member, RingId, View
 from vsync.wire.state_frame import Answer, Fetch, Part, Question, StateFrame
 
 EARLY_BYTES = 32 << 20  #: of messages that wait for the catalog. Beyond that, a newer catalog is fetched

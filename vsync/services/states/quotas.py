@@ -14,10 +14,10 @@ from typing import Any
 
 from vsync.errors import RequestFailed
 from vsync.helpers.text import size_text
-from vsync.limits import STATE_SETTINGS
 from vsync.services.states.log import Log
 from vsync.services.states.state import State
 from vsync.store.store import Store
+from vsync.types.limits import STATE_SETTINGS
 
 MB = 1 << 20
 LEAST_LOG = 4 << 20  #: bytes of writes before a checkpoint is due, unless the limit is near

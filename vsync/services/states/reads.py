@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Callable
 
 from vsync.store.store import REPAIR_US, Store
-from vsync.types import View
+from vsync.types.views import View
 from vsync.wire.state_frame import Answer, Question, StateFrame
 
 Action = Callable[[], None]

@@ -22,10 +22,10 @@ from vsync.services.states.messages import NOWHERE, Message, Place
 from vsync.services.states.quotas import LOW_ROOM, Quotas
 from vsync.services.states.reads import Action
 from vsync.services.states.state import State
-from vsync.status.states import StatesStatus
 from vsync.store.blocks import RESERVE_BYTES
 from vsync.store.store import Store
-from vsync.types import MAX_MESSAGE, Member, View
+from vsync.types.status.states import StatesStatus
+from vsync.types.views import MAX_MESSAGE, Member, View
 
 PERMISSIONS = 0o660  #: of a new state, unless its creator asks for others
 UPLOAD_US = 30_000_000  #: A member that is present may pause its upload for so long before another one takes over.

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from vsync.store.copies import DISKS_LOST, EMPTY, Stamp, announcements, choose, newest_usable, without_disks
-from vsync.types import View
+from vsync.types.views import View
 
 #: Why a view stores nothing.
 NO_QUORUM, FORMER_RELEASE, UPGRADING, FEW_COPIES = "no_quorum", "former_release", "upgrading", "few_copies"

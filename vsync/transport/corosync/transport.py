@@ -16,9 +16,6 @@ from vsync.errors import FrameError, TransportError
 from vsync.helpers.clock import boot_us
 from vsync.helpers.forked import close_in_child
 from vsync.helpers.logs import get_logger
-from vsync.status.node import Corosync
-from vsync.status.problem import Problem
-from vsync.timing import Timing
 from vsync.transport import Hosted
 from vsync.transport.bundles import Outgoing
 from vsync.transport.config import TransportConfig
@@ -29,7 +26,10 @@ from vsync.transport.corosync.outbox import Outbox
 from vsync.transport.key_change import Keys
 from vsync.transport.link_monitor import NEVER, LinkTiming
 from vsync.transport.redundant import BATCH, LINK_MAGIC, RedundantLinks
-from vsync.types import ClusterConfig, Peer
+from vsync.types.status.node import Corosync
+from vsync.types.status.problem import Problem
+from vsync.types.timing import Timing
+from vsync.types.views import ClusterConfig, Peer
 from vsync.wire.frames import TOKEN
 
 PACKET_BYTES = 60_000

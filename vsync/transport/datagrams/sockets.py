@@ -6,8 +6,8 @@ import contextlib
 import socket
 from typing import Any
 
-from vsync.node_list import parse_address
 from vsync.transport.address import Target, not_bound, target_of
+from vsync.types.node_list import parse_address
 
 BUFFER = 8 << 20  #: of a data socket, if the system grants it
 DEFAULT_MTU = 1500

@@ -21,7 +21,7 @@ from vsync.core.core import Core
 from vsync.core.flight_recorder import Recorder
 from vsync.errors import ConfigError
 from vsync.transport.cluster_key import create_key_file
-from vsync.types import ClusterConfig, Peer, QuorumConfig
+from vsync.types.views import ClusterConfig, Peer, QuorumConfig
 
 SECOND = 1_000_000
 PAGE = Path(__file__).parents[4] / "docs/stonith.md"

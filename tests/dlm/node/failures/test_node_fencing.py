@@ -15,7 +15,7 @@ from dlm.replication.surviving_state import ViewDecision
 from dlm.table.lockspace_options import FENCING
 from dlm.table.messages import Kind
 from dlm.table.node_fencing import FenceAttempt, fencer_of, on_fence_tried
-from vsync.types import ClusterConfig, Member, Peer
+from vsync.types.views import ClusterConfig, Member, Peer
 
 SECOND = 1_000_000
 C = Member(3, 7)  #: who fails in most of these

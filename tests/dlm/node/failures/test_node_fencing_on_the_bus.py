@@ -15,7 +15,7 @@ from tests.dlm.bus import MS
 from tests.dlm.fenced_bus import GRACE_PERIOD, anew
 from tests.dlm.fencing import SECOND, FencedBus, Result, Run, powered_off, refused
 from vsync.service import Credentials
-from vsync.types import QuorumConfig
+from vsync.types.views import QuorumConfig
 
 
 def hangs(run: Run) -> Result:

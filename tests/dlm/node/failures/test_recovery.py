@@ -19,7 +19,7 @@ from dlm.table.table import Membership, Table
 from tests.dlm.bus import CLIENT, LEASE, MS, Bus
 from tests.dlm.told import Told, done, stable
 from tests.dlm.two_nodes import TwoNodes
-from vsync.types import NO_RING, Member
+from vsync.types.views import NO_RING, Member
 
 SECOND = 1000 * MS
 GRACE_PERIOD = LEASE + 200 * MS

@@ -17,7 +17,7 @@ from tests.dlm.asking import answer, ask
 from tests.dlm.bus import LEASE, MS, Bus
 from vsync.errors import Backpressure
 from vsync.service import Credentials
-from vsync.types import MAX_MESSAGE
+from vsync.types.views import MAX_MESSAGE
 
 
 @pytest.fixture

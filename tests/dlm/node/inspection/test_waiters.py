@@ -16,7 +16,7 @@ from dlm.table.messages import Kind, decode, encode
 from tests.dlm.asking import answer, ask
 from tests.dlm.bus import MS, Bus
 from vsync.service import Credentials
-from vsync.types import NO_RING
+from vsync.types.views import NO_RING
 
 OTHER = 3  #: at each node the session of process 7, which is another user's
 

@@ -6,7 +6,7 @@ from dlm.node.locks.deferred_replies import FAILURE, GRACE_PERIOD, LEASE, STABLE
 from dlm.node.locks.handles import Handle, Request
 from dlm.replication.catch_up import ReplayLog
 from dlm.table.messages import Kind, Message
-from vsync.types import NO_RING, Member
+from vsync.types.views import NO_RING, Member
 
 
 def settled_at(applied: int, *places: int) -> ReplayLog:

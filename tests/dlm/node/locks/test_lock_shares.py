@@ -8,8 +8,8 @@ from dlm.modes import EX
 from dlm.node.locks.lock_shares import LockShares
 from tests.dlm.bus import Bus
 from tests.dlm.sharing_users import ANN, ANN_TOO, BOB, ROOT, taken
-from vsync import limits
 from vsync.service import Credentials
+from vsync.types import limits
 
 
 @pytest.fixture

@@ -18,8 +18,8 @@ from tests.dlm.sharing_users import ANN, ANN_TOO, BOB, ROOT, taken
 from tests.lab.locks.workload import LockPlugin
 from tests.lab.ring.simulator.options import draw
 from tests.lab.ring.simulator.run import run
-from vsync import limits
 from vsync.service import Credentials
+from vsync.types import limits
 
 ONE = lock_size(DEFAULT, b"\0a")
 

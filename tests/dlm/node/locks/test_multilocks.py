@@ -20,7 +20,7 @@ from dlm.table.messages import Kind, encode, key_of
 from dlm.table.table import Table
 from tests.dlm.bus import MS, Bus
 from tests.dlm.forms import FORMS, A, B, C, form, own, prepare, share
-from vsync.types import MAX_MESSAGE, RingId
+from vsync.types.views import MAX_MESSAGE, RingId
 
 # -- what it costs -------------------------------------------------------------------------------------------
 

@@ -14,7 +14,7 @@ from tests.dlm.told import Told, done
 from tests.dlm.users import ANN, BOB, user
 from tests.timers import LiveCluster
 from vsync.errors import ConfigError
-from vsync.types import ClusterConfig
+from vsync.types.views import ClusterConfig
 
 ANNS = {"web": {"owner": ANN}}
 

@@ -10,7 +10,7 @@ from tests.dlm.bus import Bus
 from tests.dlm.caching import again, done, idle
 from tests.dlm.holding import hold
 from tests.live.cores import Cores
-from vsync.types import QuorumConfig
+from vsync.types.views import QuorumConfig
 
 
 def drain(bus, on=True):

@@ -15,7 +15,7 @@ from tests.dlm.bus import Bus
 from tests.dlm.caching import done, idle
 from vsync.health import services
 from vsync.service import Credentials
-from vsync.timing import Timing
+from vsync.types.timing import Timing
 
 
 @pytest.fixture

@@ -6,7 +6,7 @@ from pathlib import Path
 from dlm.node.jobs import WINDOW
 from tests.dlm.keeping import FOREVER, KEEP_S, LEASE_S, KeepStage
 from vsync.runtime.thread import STOP_S, leave_limit_s
-from vsync.settings import Settings
+from vsync.types.settings import Settings
 
 ROOT = Path(__file__).parents[4]
 

@@ -8,8 +8,8 @@ import dlm
 import vsync
 from tests.lab.ring.remote_access import RemoteAccess
 from tests.timers import LiveCluster
-from vsync import limits
 from vsync.ipc.remote.key_changes import add_key
+from vsync.types import limits
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 

@@ -10,7 +10,7 @@ from tests.dlm.stage import IDLE, Stage
 from tests.lab.locks.workload import LockPlugin
 from tests.lab.ring.simulator.cluster import SimCluster
 from tests.lab.ring.simulator.options import scaled
-from vsync.types import NO_RING
+from vsync.types.views import NO_RING
 
 
 @pytest.fixture(params=[True, False], ids=["remote", "local only"])

@@ -11,7 +11,7 @@ import dlm
 from tests.dlm.client.fakes import InThread
 from tests.dlm.session.restarts.site import LONG_S, Site
 from tests.waiting import until
-from vsync.settings import Settings
+from vsync.types.settings import Settings
 
 pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing, pytest.mark.timeout(240)]
 

@@ -16,7 +16,7 @@ from tests.timers import LiveCluster, timers
 from tests.waiting import until
 from vsync.client.client import connect
 from vsync.transport.memory import MemoryHub
-from vsync.types import ClusterConfig, Peer
+from vsync.types.views import ClusterConfig, Peer
 
 LONG_S = 30
 

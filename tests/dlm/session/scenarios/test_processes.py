@@ -16,7 +16,7 @@ pytestmark = pytest.mark.long
 
 START = """
 import os, sys, threading, time, dlm, vsync
-from vsync.types import ClusterConfig, Peer, Timing
+from vsync.types.views import ClusterConfig, Peer, Timing
 
 config = ClusterConfig("t", 1, (Peer(1, "a", (sys.argv[2],)),), timing=eval(sys.argv[3]))
 node = sys.argv[1] or vsync.Node(config=config).start()

@@ -21,7 +21,7 @@ from dlm.table.messages import Kind, Message
 from dlm.table.table import Membership, Table
 from tests.dlm.model import MODES, Entry, Model, Who
 from tests.dlm.model_steps import BITS, lawful, plain
-from vsync.types import Member, RingId
+from vsync.types.views import Member, RingId
 
 pytestmark = pytest.mark.long
 

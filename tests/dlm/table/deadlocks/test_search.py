@@ -29,7 +29,7 @@ from dlm.table.grants.resource import Context, Resource
 from dlm.table.messages import Kind, Message
 from dlm.table.table import Membership, SendContents, Table
 from tests.dlm.graphs import SPECIAL, Names
-from vsync.types import Member, RingId
+from vsync.types.views import Member, RingId
 
 RING = RingId(9, 1)
 

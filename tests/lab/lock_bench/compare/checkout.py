@@ -10,9 +10,9 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from tests.lab.ring_bench.worker_processes import cpu_s
-from vsync.settings import DEFAULT_ANSWER
 from vsync.testing.local_cluster import LocalCluster, LocalNode
-from vsync.timing import Timing
+from vsync.types.settings import DEFAULT_ANSWER
+from vsync.types.timing import Timing
 
 PACKAGES = ("vsync", "dlm")
 OWN_TREE = Path(__file__).parents[4]

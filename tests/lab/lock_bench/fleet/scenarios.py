@@ -19,7 +19,7 @@ from tests.lab.lock_bench.fleet.programs import Programs, lock_name
 from tests.lab.lock_bench.lockers import WAIT_S
 from tests.lab.lock_bench.measuring import wakeups_by_thread
 from tests.lab.ring.remote_access import RemoteAccess
-from vsync.settings import Settings
+from vsync.types.settings import Settings
 
 SETTLE_S = 4.0  #: until new locks are kept, and their clients rest
 IDLE_S = 6.0

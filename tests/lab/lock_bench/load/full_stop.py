@@ -24,9 +24,9 @@ from tests.lab.lock_bench.lockers import WAIT_S, Holder
 from tests.lab.lock_bench.measuring import Bench
 from vsync.core.saved_state import stamp_and_content
 from vsync.errors import VsyncError
-from vsync.settings import Settings
 from vsync.setup.service import STOP_S
 from vsync.testing.local_cluster import LocalCluster
+from vsync.types.settings import Settings
 
 #: Each has the default, and the value with ``--full``.
 KEPT = (10_000, 100_000)

@@ -14,8 +14,8 @@ from tests.lab.lock_bench.measuring import Bench
 from tests.lab.ring.remote_access import RemoteAccess
 from tests.lab.ring_bench.worker_processes import cpu_s
 from vsync.errors import VsyncError
-from vsync.settings import Settings
 from vsync.testing.local_cluster import LocalCluster
+from vsync.types.settings import Settings
 
 LOCKS = (10_000, 100_000, 300_000)
 KEPT = 1000  #: of the node that restarts

@@ -25,8 +25,8 @@ from tests.lab.ring.remote_access import RemoteAccess
 from tests.lab.ring_bench.report.rows import Row, Sample
 from tests.lab.ring_bench.worker_processes import Workers
 from vsync.errors import VsyncError
-from vsync.settings import Settings
 from vsync.testing.local_cluster import LocalCluster
+from vsync.types.settings import Settings
 
 OVERLOAD, PEER = "overload", "etcd-grpc"
 CALLERS: Sequence[int] = (16, 64, 256)  #: the closed loops that search for the capacity

@@ -12,7 +12,7 @@ from dlm.replication.surviving_state import StateSummary
 from vsync.core.core import Core, CoreOutput, Reply
 from vsync.ring.outputs import LogEvent, Persist, Send, SendOnce
 from vsync.transport.bundles import Outgoing, by_receiver
-from vsync.types import ClusterConfig
+from vsync.types.views import ClusterConfig
 
 if TYPE_CHECKING:
     from tests.lab.lock_bench.simulated.lab import Lab

@@ -9,8 +9,8 @@ from random import Random
 from tests.lab.lock_bench.simulated.host import Host
 from vsync.errors import VsyncError
 from vsync.testing.scheduler import Scheduler
-from vsync.timing import Timing
-from vsync.types import ClusterConfig, Peer
+from vsync.types.timing import Timing
+from vsync.types.views import ClusterConfig, Peer
 
 MS, S = 1000, 1_000_000
 JITTER = 0.05  #: share by which the delay of a packet differs at most

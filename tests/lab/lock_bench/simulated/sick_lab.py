@@ -10,8 +10,8 @@ from typing import Any
 from tests.lab.lock_bench.simulated.host import Host
 from tests.lab.lock_bench.simulated.lab import MS, Lab
 from tests.lab.ring.simulator.sick_ports import Link, SickPorts
-from vsync.timing import Timing
-from vsync.types import ClusterConfig
+from vsync.types.timing import Timing
+from vsync.types.views import ClusterConfig
 
 Steps = Iterator[int]  #: yields how many µs it waits
 DELAY, WRITE, RESEND = 250, 2 * MS, 50 * MS

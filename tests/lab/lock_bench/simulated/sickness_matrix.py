@@ -17,7 +17,7 @@ from tests.lab.lock_bench.simulated.program import Grant, Program
 from tests.lab.lock_bench.simulated.sick_lab import SickLab
 from tests.lab.lock_bench.simulated.sicknesses import ONE_PAUSE, SICKNESSES
 from vsync.helpers.option_types import whole
-from vsync.timing import Timing
+from vsync.types.timing import Timing
 
 _DEFAULT = Timing(keep=10 * S)
 TIMERS = {"default": _DEFAULT, "fast": replace(_DEFAULT, token=250 * MS, token_retransmit=80 * MS, hold=60 * MS)}

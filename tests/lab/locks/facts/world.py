@@ -19,7 +19,7 @@ from tests.lab.ring.simulator.host import SimNode
 from vsync.service import Service
 from vsync.testing.events import Noted
 from vsync.testing.violation import Violation
-from vsync.types import ClusterConfig
+from vsync.types.views import ClusterConfig
 
 OPERATOR = 0  #: the user
 Way = Callable[[Call], Flow[None]]

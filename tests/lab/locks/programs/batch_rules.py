@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from dlm.replication import outbox
 from dlm.table.messages import BATCH_START, Kind, decode
 from vsync.testing.violation import Violation
-from vsync.types import Member
+from vsync.types.views import Member
 
 if TYPE_CHECKING:
     from dlm.node.service import DlmService

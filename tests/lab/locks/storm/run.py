@@ -35,7 +35,7 @@ from vsync.errors import VsyncError
 from vsync.helpers.clock import boot_us
 from vsync.ring.roll_call.pace import pace_of
 from vsync.testing.local_cluster import KEEP_LEASES, LocalCluster, LocalNode, start_child
-from vsync.timing import Timing
+from vsync.types.timing import Timing
 
 #: Timers for more view changes in less time.
 FAST_MS = {

@@ -17,7 +17,7 @@ from types import ModuleType
 
 from dlm.node.facts.access import QUOTAS
 from dlm.table.grants.pins import Purpose
-from vsync.limits import Limit
+from vsync.types.limits import Limit
 
 Value = float | Limit | dict[Purpose, int]
 Budgets = Mapping[str, Value]
@@ -110,8 +110,8 @@ TINY: dict[str, tuple[Value, ...]] = {
     # shares of users
     "dlm.table.protocol.MAX_SPACES": (3, 4),
     "dlm.table.protocol.MAX_PER_USER": (1,),
-    "vsync.limits.LOCKS": (Limit("locks", 4, 6),),
-    "vsync.limits.LOCK_MEMORY": (Limit("bytes of lock memory", 12_000, 20_000),),
+    "vsync.types.limits.LOCKS": (Limit("locks", 4, 6),),
+    "vsync.types.limits.LOCK_MEMORY": (Limit("bytes of lock memory", 12_000, 20_000),),
     "dlm.node.facts.access.QUOTAS": (dict.fromkeys(QUOTAS, 1),),
     # holders in a refusal
     "dlm.node.holders.MAX_NAMED": (1,),

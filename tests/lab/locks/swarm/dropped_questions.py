@@ -15,7 +15,7 @@ from dlm.node.service import DlmService
 from dlm.table import bodies
 from tests.lab.ring.simulator.cluster import SimCluster
 from vsync.service import Host
-from vsync.types import Member
+from vsync.types.views import Member
 
 
 class DroppedQuestions:

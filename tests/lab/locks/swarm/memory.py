@@ -10,8 +10,8 @@ from dlm.node.service import DlmService
 from tests.lab.ring.simulator.cluster import SimCluster
 from tests.lab.ring.simulator.host import SimNode
 from tests.lab.ring.simulator.plugin import Plugin
-from vsync.limits import MemoryUse, notable_percent
 from vsync.testing.violation import Violation
+from vsync.types.limits import MemoryUse, notable_percent
 
 _IDLE, _NAME = 60_000, 2_000  #: the bytes of a daemon without locks, and of a name
 _NEVER_REFUSED = frozenset({"resume", "keep", "unkeep", "convert", "unlock", "unlock_all", "cancel", "space_open"})

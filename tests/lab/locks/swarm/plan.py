@@ -21,8 +21,8 @@ from tests.lab.locks.swarm.overload.scripts import (
 )
 from tests.lab.ring.faults.health import LEAST_LEASE, ROTATIONS
 from tests.lab.ring.simulator.options import LinkOptions, Options, scaled
-from vsync.settings import Settings
-from vsync.types import QuorumConfig
+from vsync.types.settings import Settings
+from vsync.types.views import QuorumConfig
 
 #: Few rotations of an idle token and a short lease: a run spends its time on requests, not on waiting.
 TIMING = replace(scaled(0.1), hold=22_000, lease=150_000)
@@ -63,7 +63,7 @@ _TAKE_OVER = 0.6  #: the share of seeds with the focus "force" that get the act 
 _SHARES = {"damage": 0.1, "restart": 0.05, "stop": 0.2, "crash": 0.2, "look": 0.5, "odd": 0.5}
 _USUAL = 0.3
 #: With these budgets a node has no room for the locks of another one, or needs the keep time to fetch the table.
-_TOO_TIGHT = ("vsync.limits.", "dlm.replication.state_transfer.", "dlm.replication.catch_up.")
+_TOO_TIGHT = ("vsync.types.limits.", "dlm.replication.state_transfer.", "dlm.replication.catch_up.")
 #: With these a small table takes several rotations of the token to transfer.
 _SLOW_TRANSFER = {"dlm.replication.state_transfer.STEP": 16, "dlm.replication.state_transfer.STEP_US": 10_000}
 #: With this a node can acknowledge a packet, and leave before it has delivered it.

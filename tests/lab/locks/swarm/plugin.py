@@ -46,7 +46,7 @@ from tests.lab.ring.simulator.host import SimNode
 from vsync.service import Service
 from vsync.testing.events import Noted
 from vsync.testing.violation import Violation
-from vsync.types import ClusterConfig
+from vsync.types.views import ClusterConfig
 
 _COMPARED_EVERY = 8  #: positions from one comparison of the tables to the next
 

@@ -11,10 +11,10 @@ from vsync.keystore.autopilot import Identity
 from vsync.keystore.contents import KeyStore
 from vsync.keystore.folder import Folder, StoredNode
 from vsync.management.autopilot.seeker import Pledge
-from vsync.node_list import NodeList
 from vsync.ring.state_record import StateRecord
 from vsync.runtime.seeds.disk import Disk
 from vsync.store.copies import Copy
+from vsync.types.node_list import NodeList
 
 if TYPE_CHECKING:
     from tests.lab.ring.autopilot.host import Host

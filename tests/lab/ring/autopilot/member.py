@@ -22,12 +22,12 @@ from vsync.management.changes import PATIENCE_S, Draft
 from vsync.management.manager import Management
 from vsync.management.messages import SEEKER_VERBS
 from vsync.management.own_node import ANSWER_S, OwnNode, Standing, standing_of
-from vsync.node_list import NodeList
 from vsync.quorum.node_changes import Change
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.config import TransportConfig
 from vsync.transport.key_change import Keys
-from vsync.types import View
+from vsync.types.node_list import NodeList
+from vsync.types.views import View
 
 TRANSPORT = TransportConfig()
 

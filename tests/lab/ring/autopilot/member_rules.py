@@ -13,11 +13,11 @@ from tests.lab.ring.autopilot.vote_rules import VoteRules
 from vsync.keystore.autopilot import Identity
 from vsync.keystore.folder import StoredNode
 from vsync.management.changes import Draft
-from vsync.node_list import NodeList
 from vsync.testing.events import Viewed
 from vsync.testing.violation import Violation
 from vsync.transport.cluster_key import ClusterKey
-from vsync.types import Member, View
+from vsync.types.node_list import NodeList
+from vsync.types.views import Member, View
 
 if TYPE_CHECKING:
     from tests.lab.ring.autopilot.ring import Daemon, Ring

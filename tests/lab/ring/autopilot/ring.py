@@ -20,7 +20,7 @@ from vsync.keystore.contents import KeyStore
 from vsync.keystore.folder import StoredNode
 from vsync.ring.outputs import Persist, SendOnce, UpdatePeers
 from vsync.testing.events import Viewed
-from vsync.types import ClusterConfig, Member
+from vsync.types.views import ClusterConfig, Member
 
 if TYPE_CHECKING:
     from tests.lab.ring.autopilot.host import Host

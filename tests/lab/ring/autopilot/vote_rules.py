@@ -9,10 +9,10 @@ from tests.lab.ring.autopilot.disk import identities
 from vsync.keystore.autopilot import Identity
 from vsync.keystore.contents import KeyStore
 from vsync.management.autopilot.votes import HANDOVER_MS
-from vsync.node_list import NodeList
 from vsync.testing.events import Viewed
 from vsync.testing.violation import Violation
-from vsync.types import Member, View
+from vsync.types.node_list import NodeList
+from vsync.types.views import Member, View
 
 if TYPE_CHECKING:
     from tests.lab.ring.autopilot.host import Host

@@ -5,7 +5,7 @@ from __future__ import annotations
 from tests.lab.ring.disks.operator import Operator
 from tests.lab.ring.simulator.host import SimNode
 from tests.lab.ring.simulator.machine import FULL, HUNG, SYNC_US
-from vsync.types import Peer
+from vsync.types.views import Peer
 
 
 class Faults(Operator):

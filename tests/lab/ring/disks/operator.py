@@ -8,7 +8,7 @@ from typing import Any
 from tests.lab.ring.disks.stage import Stage
 from tests.lab.ring.simulator.host import SESSION, SimNode
 from tests.lab.ring.simulator.machine import SYNC_US
-from vsync.types import Peer
+from vsync.types.views import Peer
 
 RID = 1 << 20
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from random import Random
 
 from tests.lab.ring.simulator.options import LinkOptions, Options, scaled
-from vsync.types import QuorumConfig
+from vsync.types.views import QuorumConfig
 
 #: An idle ring and a stalled one send as few frames as the timers allow.
 TIMING = replace(scaled(0.2), hold=44_000, join=20_000, lease=300_000)

@@ -10,10 +10,10 @@ from bisect import insort
 from collections.abc import Collection
 from itertools import pairwise
 
-from vsync.node_list import NodeList
 from vsync.testing.events import Viewed
 from vsync.testing.violation import Violation
-from vsync.types import View
+from vsync.types.node_list import NodeList
+from vsync.types.views import View
 
 
 class KeyStoreRules:

@@ -24,13 +24,13 @@ from vsync.keystore.contents import Invited, KeyStore
 from vsync.management.admission import admit
 from vsync.management.changes import Draft
 from vsync.management.own_node import Standing
-from vsync.node_list import ADOPTING, NodeList
 from vsync.quorum.due_votes import next_vote, still_due
 from vsync.quorum.node_changes import Change
 from vsync.services.status import MANAGEMENT_VERBS
 from vsync.testing.violation import Violation
 from vsync.transport.cluster_key import KEY_BYTES, ClusterKey
 from vsync.transport.key_change import Keys
+from vsync.types.node_list import ADOPTING, NodeList
 
 FIRST_RID = 1 << 21
 SPARE = 3  #: nodes more than at the beginning, at most

@@ -14,7 +14,7 @@ from tests.lab.ring.simulator.cluster import SimCluster
 from tests.lab.ring.simulator.host import SESSION, SimNode
 from tests.lab.ring.simulator.options import Options
 from tests.lab.ring.simulator.plugin import Plugin
-from vsync.types import QuorumConfig
+from vsync.types.views import QuorumConfig
 
 RID = 900_000_000
 

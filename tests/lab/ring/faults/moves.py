@@ -15,8 +15,8 @@ from typing import Any
 from tests.lab.ring.simulator.cluster import SimCluster
 from tests.lab.ring.simulator.host import SESSION, SimNode
 from tests.lab.ring.simulator.plugin import Plugin
-from vsync.node_list import NodeList
 from vsync.ring.state_record import StateRecord
+from vsync.types.node_list import NodeList
 
 RID = 1 << 19
 

@@ -13,8 +13,8 @@ from random import Random
 from typing import TYPE_CHECKING, Any
 
 from tests.lab.ring.simulator.plugin import Plugin
-from vsync.node_list import NodeList
-from vsync.types import Peer
+from vsync.types.node_list import NodeList
+from vsync.types.views import Peer
 
 if TYPE_CHECKING:
     from tests.lab.ring.simulator.cluster import SimCluster

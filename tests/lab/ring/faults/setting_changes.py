@@ -14,8 +14,8 @@ from tests.lab.ring.simulator.cluster import SimCluster
 from tests.lab.ring.simulator.host import SESSION, SimNode
 from tests.lab.ring.simulator.options import other_leases
 from tests.lab.ring.simulator.plugin import Plugin
-from vsync.settings import ANSWER, ANSWERS, Settings
 from vsync.testing.violation import Violation
+from vsync.types.settings import ANSWER, ANSWERS, Settings
 
 
 class SettingChanges(Plugin):

@@ -31,8 +31,8 @@ from vsync.core.core import Core
 from vsync.ring import State
 from vsync.testing.scheduler import Scheduler
 from vsync.testing.violation import Violation
-from vsync.timing import Timing
-from vsync.types import ClusterConfig, Peer
+from vsync.types.timing import Timing
+from vsync.types.views import ClusterConfig, Peer
 
 SECOND = 1_000_000
 

@@ -10,7 +10,7 @@ from collections.abc import Iterable
 
 from vsync.ring import Engine
 from vsync.testing.violation import Violation
-from vsync.types import INDEX_BITS
+from vsync.types.views import INDEX_BITS
 from vsync.wire.frames import SAFE
 
 

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, cast
 from vsync.transport.direct.paths import DirectPaths
 from vsync.transport.link_monitor import LinkTiming
 from vsync.transport.remote_peer import RemotePeer
-from vsync.types import Peer
+from vsync.types.views import Peer
 
 if TYPE_CHECKING:
     from tests.lab.ring.simulator.host import SimNode

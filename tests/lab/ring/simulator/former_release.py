@@ -14,7 +14,7 @@ from typing import Any
 
 from vsync.core.core import Core
 from vsync.service import overriding
-from vsync.types import View
+from vsync.types.views import View
 from vsync.wire.versions import FORWARDING
 
 

@@ -19,7 +19,6 @@ from tests.lab.ring.simulator.slow_cpu import CpuOptions, SlowCpu
 from tests.lab.ring.trace import Frame
 from vsync.core.core import Core
 from vsync.core.saved_state import SaveState
-from vsync.limits import MemoryUse
 from vsync.ring.outputs import LogEvent, Persist, Send
 from vsync.service import Credentials, Kill, Service, SharedMemory, Spawn
 from vsync.services.groups.stored import StoreReplicas
@@ -27,7 +26,8 @@ from vsync.store.blocks import ReadBlock
 from vsync.store.store import WriteRows
 from vsync.testing.events import Crashed, Noted, Started
 from vsync.testing.violation import Violation
-from vsync.types import ClusterConfig, View
+from vsync.types.limits import MemoryUse
+from vsync.types.views import ClusterConfig, View
 
 if TYPE_CHECKING:
     from tests.lab.ring.simulator.cluster import SimCluster

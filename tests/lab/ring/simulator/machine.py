@@ -12,7 +12,7 @@ from vsync.store.blocks import ReadBlock
 from vsync.store.copies import EMPTY, Copy
 from vsync.store.store import WriteRows
 from vsync.testing.virtual_node import VirtualNode
-from vsync.types import ClusterConfig
+from vsync.types.views import ClusterConfig
 
 if TYPE_CHECKING:
     from tests.lab.ring.simulator.cluster import SimCluster

@@ -15,7 +15,7 @@ from tests.lab.ring.trace import Sent, Withdrawn
 from vsync.errors import Backpressure
 from vsync.service import Service
 from vsync.testing.events import Delivered, Viewed
-from vsync.types import Member, View
+from vsync.types.views import Member, View
 
 TAG = 250  #: the recorder's tag in ordered payloads
 NOTE = "sim-trace"  #: name of the notes that carry trace events

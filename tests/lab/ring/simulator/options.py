@@ -9,8 +9,8 @@ from __future__ import annotations
 from dataclasses import asdict, dataclass, field, replace
 from random import Random
 
-from vsync.timing import Timing
-from vsync.types import QuorumConfig
+from vsync.types.timing import Timing
+from vsync.types.views import QuorumConfig
 
 SECOND = 1_000_000
 UNKEPT = Timing(keep=0)  #: a run that wants kept locks asks for a keep time

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from vsync.service import Service, Spawn
-from vsync.types import ClusterConfig
+from vsync.types.views import ClusterConfig
 
 if TYPE_CHECKING:
     from tests.lab.ring.simulator.cluster import SimCluster

@@ -14,7 +14,7 @@ from typing import Any
 from tests.lab.ring.simulator.options import Options, scaled
 from tests.lab.ring.simulator.plugin import Plugin
 from tests.lab.ring.simulator.run import Result, run
-from vsync.types import QuorumConfig
+from vsync.types.views import QuorumConfig
 
 TRIES = 6  #: seeds for each step
 _OFF = (

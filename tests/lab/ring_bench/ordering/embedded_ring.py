@@ -10,7 +10,7 @@ from vsync.runtime.node import Node
 from vsync.service import Service
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.config import TransportConfig
-from vsync.types import ClusterConfig, Peer
+from vsync.types.views import ClusterConfig, Peer
 
 KEY = ClusterKey(bytes(range(32)))  #: the same in all processes
 

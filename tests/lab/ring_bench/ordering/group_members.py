@@ -24,7 +24,7 @@ from vsync.errors import Backpressure, NotConnected
 from vsync.helpers.clock import boot_us
 from vsync.testing.local_cluster import LocalCluster, free_ports
 from vsync.transport.config import TransportConfig
-from vsync.types import ClusterConfig
+from vsync.types.views import ClusterConfig
 
 GROUP = "bench"
 COUNT = 400  #: messages whose latency is measured

@@ -24,7 +24,7 @@ from vsync.helpers.clock import boot_us
 from vsync.service import Service
 from vsync.testing.local_cluster import free_ports
 from vsync.transport.config import TransportConfig
-from vsync.types import ClusterConfig, Member
+from vsync.types.views import ClusterConfig, Member
 
 WINDOWS = {64: 1024, 1000: 512, 8000: 128}  #: messages under way, by their size
 LATENCY_S = 0.2

@@ -11,7 +11,7 @@ from tests.lab.locks.facts.plan import EPISODES, draw
 from tests.lab.locks.facts.seeds import PROG, main, run_seed
 from tests.mutation import case_id
 from tests.seeds import SEEDS
-from vsync.settings import POLICIES
+from vsync.types.settings import POLICIES
 
 
 def test_the_command_repeats_a_seed(capsys):

@@ -9,7 +9,7 @@ from vsync.ipc.remote.admission import (
     TICK_US,
     Admission,
 )
-from vsync.limits import GREETING_S
+from vsync.types.limits import GREETING_S
 
 GREETING_US = GREETING_S * 1_000_000
 

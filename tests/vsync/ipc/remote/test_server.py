@@ -8,7 +8,6 @@ from unittest.mock import Mock
 import pytest
 
 from tests.vsync.bare_sessions import HELLO
-from vsync import limits
 from vsync.helpers.clock import boot_us
 from vsync.ipc.framing import Decoder, encode
 from vsync.ipc.remote.admission import TICK_US
@@ -16,7 +15,8 @@ from vsync.ipc.remote.key_list import read_key_list
 from vsync.ipc.remote.lease import Answer
 from vsync.ipc.remote.server import RemoteServer
 from vsync.testing.local_cluster import free_ports
-from vsync.timing import Timing
+from vsync.types import limits
+from vsync.types.timing import Timing
 
 
 def releases(count):

@@ -6,11 +6,11 @@ from vsync.keystore.autopilot import Autopilot, Identity
 from vsync.keystore.contents import VERSION, KeyStore
 from vsync.management.autopilot import rules, votes
 from vsync.management.own_node import Standing
-from vsync.node_list import NodeList, Peer
 from vsync.quorum.node_changes import Change, Situation, changed
-from vsync.settings import Settings
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.key_change import Keys
+from vsync.types.node_list import NodeList, Peer
+from vsync.types.settings import Settings
 
 SECRET, OTHER_SECRET = ClusterKey.generate(), ClusterKey.generate()
 AFTER_MS = 5_000

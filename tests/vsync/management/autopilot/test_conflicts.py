@@ -9,9 +9,9 @@ from vsync.keystore.contents import KeyStore
 from vsync.keystore.folder import StoredNode
 from vsync.management.autopilot.greetings import Running, Verdict
 from vsync.management.autopilot.seeker import Enter, Own, Pledge, Run, Seeker, Stop, Wait
-from vsync.node_list import NodeList, Peer
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.key_change import Keys
+from vsync.types.node_list import NodeList, Peer
 
 STORE = KeyStore(1, b"cluster", Keys(ClusterKey.generate()), "")
 SEED = "10.0.0.2:7410"

@@ -17,9 +17,9 @@ from vsync.management.autopilot.greetings import (
     encode,
     terms_of,
 )
-from vsync.node_list import NodeList, Peer
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.key_change import Keys
+from vsync.types.node_list import NodeList, Peer
 
 NODES = NodeList.of_file([Peer(1, "a", ("10.0.0.1:7410",)), Peer(2, "b", ("10.0.0.2:7410",))])
 STORE = KeyStore(1, b"cluster", Keys(ClusterKey.generate()), "", autopilot=Autopilot(ClusterKey.generate(), 2))

@@ -11,10 +11,10 @@ from vsync.keystore.autopilot import Autopilot, Identity
 from vsync.management.autopilot import rules
 from vsync.management.autopilot.greetings import Verdict
 from vsync.management.changes import Draft
-from vsync.node_list import Peer
 from vsync.quorum.due_votes import Due, still_due
 from vsync.quorum.node_changes import Change
 from vsync.transport.key_change import Keys
+from vsync.types.node_list import Peer
 
 
 def refusal(call, *args, **kwargs):

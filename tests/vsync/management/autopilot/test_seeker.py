@@ -10,9 +10,9 @@ from vsync.keystore.contents import KeyStore
 from vsync.management.autopilot.greetings import Former, Newcomer, Running, Verdict, terms_of
 from vsync.management.autopilot.rules import entry_number
 from vsync.management.autopilot.seeker import Enter, Found, Own, Pledge, Run, Seeker, Store, Wait
-from vsync.settings import Settings
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.key_change import Keys
+from vsync.types.settings import Settings
 
 SECRET = ClusterKey.generate()
 MEMBER, ELSEWHERE = "10.0.1.1:7410", ("10.0.1.2:7410",)

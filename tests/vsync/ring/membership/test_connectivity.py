@@ -8,7 +8,7 @@ from random import Random
 import pytest
 
 from vsync.ring.membership import connectivity as reach
-from vsync.types import Member
+from vsync.types.views import Member
 
 
 def rows_of(rng: Random, members: list[Member], density: float) -> dict[Member, tuple[int, frozenset[Member]]]:

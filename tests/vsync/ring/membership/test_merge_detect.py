@@ -8,10 +8,10 @@ from random import Random
 import pytest
 
 from tests.vsync.ring.harness import HOP, Story
-from vsync.node_list import NodeList
 from vsync.ring.membership import node_lists
 from vsync.ring.states import State, Timer
-from vsync.types import RingId
+from vsync.types.node_list import NodeList
+from vsync.types.views import RingId
 
 
 def met(story: Story) -> dict[int, list[int]]:

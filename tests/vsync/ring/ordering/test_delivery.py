@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from vsync.ring import Deliver, Engine, Send
 from vsync.ring.engine import DELIVERIES
-from vsync.types import NO_RING, ClusterConfig, Peer
+from vsync.types.views import NO_RING, ClusterConfig, Peer
 from vsync.wire.frames import FrameType
 
 PEERS = (Peer(1, "a", ("sim:1",)), Peer(2, "b", ("sim:2",)))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from tests.vsync.ring.harness import Talk
 from vsync.ring import State
 from vsync.ring.ordering.window import PACKETS_PER_VISIT
-from vsync.types import Timing
+from vsync.types.views import Timing
 
 HOP_US = 100
 

@@ -7,7 +7,7 @@ import pytest
 from tests.vsync.ring.harness import HOP, Talk
 from vsync.ring import Deliver
 from vsync.ring.ordering.token_hold import LONGEST_VISIT
-from vsync.types import Timing
+from vsync.types.views import Timing
 
 SENDER = 2
 LINGER_US = Timing().linger

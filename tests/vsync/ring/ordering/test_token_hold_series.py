@@ -6,7 +6,7 @@ import pytest
 
 from tests.vsync.ring.harness import HOP, Talk
 from vsync.ring.ordering.token_hold import PROMPT, SERIES
-from vsync.types import Timing
+from vsync.types.views import Timing
 
 WRITER = 2
 HOLD_US = Timing().linger // PROMPT

@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from vsync.ring.ordering.window import RingWindow
-from vsync.types import Member, RingId
+from vsync.types.views import Member, RingId
 from vsync.wire.frames import Packet
 
 ME, OTHER = Member(1, 1), Member(2, 1)

@@ -6,7 +6,7 @@ import pytest
 
 from tests.mutation import fails_with, reverted
 from vsync.runtime.loop.leases import PASS_US, Leases
-from vsync.timing import Timing
+from vsync.types.timing import Timing
 
 
 class Page:

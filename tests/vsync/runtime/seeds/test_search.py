@@ -18,13 +18,13 @@ from vsync.management.autopilot.greetings import Running, Verdict, encode, terms
 from vsync.management.autopilot.seeker import Store
 from vsync.management.certificates import seeker_secret
 from vsync.management.messages import Request
-from vsync.node_list import NodeList, Peer
 from vsync.runtime.seeds import search
 from vsync.runtime.seeds.disk import Disk
 from vsync.runtime.seeds.runtime import HostRuntime
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.config import TransportConfig
 from vsync.transport.key_change import Keys
+from vsync.types.node_list import NodeList, Peer
 
 OWN, MEMBER = "127.0.0.1:7410", "127.0.0.2:7410"
 

@@ -15,10 +15,10 @@ from vsync.client.watch import GroupWatch
 from vsync.config.groups import read_groups
 from vsync.config.table import Section
 from vsync.errors import ConfigError, NotMember, RequestFailed
-from vsync.limits import Limit
 from vsync.service import Credentials
 from vsync.services.groups import clients, listing
 from vsync.transport.memory import MemoryHub
+from vsync.types.limits import Limit
 
 ROOT, ANN, COLLEAGUE, STRANGER = 2, 3, 4, 5  # sessions
 USERS = {ROOT: (0, 0), ANN: (1000, 100), COLLEAGUE: (1001, 100), STRANGER: (1002, 200)}

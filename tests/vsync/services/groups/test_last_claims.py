@@ -8,7 +8,7 @@ from vsync.services.groups import last_claims
 from vsync.services.groups.epochs import Epoch
 from vsync.services.groups.last_claims import Claims, LastClaims
 from vsync.services.groups.messages import pack
-from vsync.types import RingId
+from vsync.types.views import RingId
 
 RING = RingId(8, 1)
 VIEW = Mock(transitional=False, nodes=(1, 2))

@@ -18,7 +18,7 @@ from vsync.services.groups.epochs import END_OF_RING, Epoch, Epochs, _Record
 from vsync.services.groups.restarts import HOLD_US
 from vsync.services.groups.stream import Stream
 from vsync.services.groups.writes import has_write
-from vsync.types import FILE_IDS, REPLICA_DATA
+from vsync.types.views import FILE_IDS, REPLICA_DATA
 
 EMPTY, PROBE = (0, 0, 0), (0, 0, 1)
 HOLD_S = HOLD_US / 1e6

@@ -8,7 +8,7 @@ from tests.vsync.group_bus import Bus
 from vsync.service import Credentials
 from vsync.services.groups import survey
 from vsync.services.groups.messages import SEND, encode, pack
-from vsync.types import REPLICA_DATA
+from vsync.types.views import REPLICA_DATA
 
 
 @pytest.fixture

@@ -21,7 +21,7 @@ from vsync.transport.key_change import Keys
 from vsync.transport.redundant import RedundantLinks
 from vsync.transport.udp_encryption import AuthenticationFailed, Decryptor
 from vsync.transport.zmq import ZmqTransport
-from vsync.types import Member
+from vsync.types.views import Member
 from vsync.wire.frames import FrameType, cluster_tag, encode_header
 
 TAG = cluster_tag("test")

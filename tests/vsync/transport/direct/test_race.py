@@ -10,7 +10,7 @@ import pytest
 
 from vsync.transport.direct import paths
 from vsync.transport.link_monitor import PeerLinks
-from vsync.types import Member
+from vsync.types.views import Member
 from vsync.wire.frames import FrameType, encode_header
 
 MS, SECOND = 1000, 1_000_000

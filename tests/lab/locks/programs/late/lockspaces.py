@@ -11,7 +11,7 @@ from collections import defaultdict
 from dlm.table.lockspace_options import Options
 from tests.lab.locks.programs.door import Door
 from tests.lab.locks.programs.incidents import NEVER
-from vsync.types import NO_RING
+from vsync.types.views import NO_RING
 
 
 class LockspaceRecord:

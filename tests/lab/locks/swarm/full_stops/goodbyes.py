@@ -19,7 +19,7 @@ from tests.lab.ring.simulator.host import SimNode
 from tests.lab.ring.simulator.plugin import Plugin
 from vsync.testing.events import Noted, Viewed
 from vsync.testing.violation import Violation
-from vsync.types import NO_RING, RingId
+from vsync.types.views import NO_RING, RingId
 
 WAIT_KEEP_TIMES = 3  #: how long a restored table waits for goodbyes, with the short keep times of the simulator
 _IN_TIME = 0.9  # of that wait

@@ -17,7 +17,7 @@ from tests.lab.ring.simulator.host import SimNode
 from tests.lab.ring.simulator.plugin import Plugin
 from vsync.testing.events import Noted, Viewed
 from vsync.testing.violation import Violation
-from vsync.types import Member
+from vsync.types.views import Member
 
 _VERBS = ("lock", "lock_all", "move_turn")
 

@@ -23,7 +23,7 @@ from tests.lab.ring.simulator.plugin import Plugin
 from vsync.core.saved_state import Stamp, content_of
 from vsync.testing.events import Noted, Started, Viewed
 from vsync.testing.violation import Violation
-from vsync.types import RingId, View
+from vsync.types.views import RingId, View
 
 FILE = "dlm"  #: the key of the saved table in ``SimMachine.saved``
 

@@ -9,9 +9,9 @@ from dlm.node import jobs
 from dlm.session.core import window
 from tests.lab.locks.swarm.budgets import Budgets
 from tests.lab.ring.simulator.slow_cpu import PAIR_US, CpuOptions
-from vsync import limits
 from vsync.core import admission
 from vsync.ring.ordering import forwarding
+from vsync.types import limits
 
 SECOND = 1_000_000
 NODES = (1, 2, 3)
@@ -24,8 +24,8 @@ SCALED: Budgets = {
     "dlm.session.core.window.FIRST_SIZE": window.FIRST_SIZE // SCALE,
     "dlm.node.jobs.WINDOW": jobs.WINDOW // SCALE,
     "vsync.ring.ordering.forwarding.BYTES_UNDER_WAY": forwarding.BYTES_UNDER_WAY // SCALE,
-    "vsync.limits.MESSAGES": limits.MESSAGES // SCALE,
-    "vsync.limits.POSTPONED": limits.POSTPONED // SCALE,
+    "vsync.types.limits.MESSAGES": limits.MESSAGES // SCALE,
+    "vsync.types.limits.POSTPONED": limits.POSTPONED // SCALE,
 }
 _CALLS = (
     ("timed",), ("timed",), ("patient",), ("try",), ("timed", "cancelled", "multi"),

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
-from vsync.timing import KEEP_LEASES
+from vsync.types.timing import KEEP_LEASES
 
 __all__ = ["CALM", "PRESETS", "Preset"]
 

@@ -13,7 +13,7 @@ from typing import Any
 
 import msgpack
 
-from vsync.timing import Timing, default_keep, limits_ms
+from vsync.types.timing import Timing, default_keep, limits_ms
 
 __all__ = [
     "ANSWER",

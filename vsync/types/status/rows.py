@@ -74,7 +74,7 @@ class Blocker(Party):
 
 
 class RecipeWait(TypedDict):
-    """The semaphore or election in which a request waits; see ``vsync.status.recipes``."""
+    """The semaphore or election in which a request waits; see ``vsync.types.status.recipes``."""
 
     kind: str
     name: str

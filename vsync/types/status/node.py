@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Literal, NotRequired, TypedDict
 
-from vsync.status.declared import Declared
-from vsync.status.locks import LockStatus
-from vsync.status.problem import ProblemRow
-from vsync.status.states import StatesStatus
-from vsync.status.stores import StoreStatus
+from vsync.types.status.declared import Declared
+from vsync.types.status.locks import LockStatus
+from vsync.types.status.problem import ProblemRow
+from vsync.types.status.states import StatesStatus
+from vsync.types.status.stores import StoreStatus
 
 # -- membership
 

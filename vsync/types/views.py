@@ -13,10 +13,10 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple
 
-from vsync.node_list import NodeList, Peer
-from vsync.settings import DEFAULT_ANSWER, POLICIES, QuorumConfig, Settings
-from vsync.status.problem import Problem
-from vsync.timing import Timing
+from vsync.types.node_list import NodeList, Peer
+from vsync.types.settings import DEFAULT_ANSWER, POLICIES, QuorumConfig, Settings
+from vsync.types.status.problem import Problem
+from vsync.types.timing import Timing
 
 __all__ = [
     "FILE_IDS", "INDEX_BITS", "MAX_MESSAGE", "MAX_PAYLOAD", "NO_RING", "POLICIES", "REPLICA_DATA", "ClusterConfig",

@@ -3,8 +3,8 @@
 import pytest
 
 from dlm.node.notices import KEEP_LEASES
-from vsync.presets import CALM
-from vsync.settings import Settings
+from vsync.types.presets import CALM
+from vsync.types.settings import Settings
 
 
 def keyed(values):

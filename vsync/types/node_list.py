@@ -2,7 +2,7 @@
 
 A configuration file gives version 0. Version 1 is what the files of all nodes said when the cluster began; from
 then on the list is stored and sent with each primary view, and ``vsync.quorum.node_changes`` makes the later
-versions. The settings that the cluster has agreed on belong to it (``vsync.settings``), and so does the digest of
+versions. The settings that the cluster has agreed on belong to it (``vsync.types.settings``), and so does the digest of
 its key store (``vsync.keystore``).
 """
 
@@ -17,8 +17,8 @@ from functools import lru_cache
 import msgpack
 
 from vsync.helpers.shapes import parse_address
-from vsync.manual_membership import Word
-from vsync.settings import Settings
+from vsync.types.manual_membership import Word
+from vsync.types.settings import Settings
 
 __all__ = [
     "ADOPTING", "DIGEST_BYTES", "MAX_BYTES", "MAX_LINKS", "MAX_NODE", "MAX_VOTES", "NAME", "Moves", "NodeList",
