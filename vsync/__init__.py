@@ -16,7 +16,7 @@ from __future__ import annotations
 from os import getpid as _getpid
 
 if _getpid() == 1:  # before all other imports, during which a signal would be lost
-    from vsync.setup.first_process import obey_sigterm as _obey_sigterm
+    from vsync.helpers.first_process import obey_sigterm as _obey_sigterm
 
     _obey_sigterm()
 

@@ -8,14 +8,14 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import NamedTuple
 
+from vsync.cluster.keystore import wishes
+from vsync.cluster.keystore.folder import Folder
 from vsync.config.file import DaemonConfig, Settings, load, load_daemon, load_site
 from vsync.config.plugins import load_services
 from vsync.config.service_user import as_service
 from vsync.errors import ConfigError, StateDirectoryError, TransportError, VsyncError
 from vsync.helpers.text import one_line
 from vsync.ipc.remote.key_list import read_key_list
-from vsync.keystore import wishes
-from vsync.keystore.folder import Folder
 from vsync.runtime.state_directory import STORES, StateReader
 from vsync.transport.config import name_warnings
 
@@ -77,7 +77,7 @@ def is_waiting(daemon: DaemonConfig) -> bool:
 
 def print_waiting_check(file: str, daemon: DaemonConfig) -> int:
     """Read what the start of a waiting host reads. The other tables are read when it has a node."""
-    from vsync.runtime.seeds.disk import Disk
+    from vsync.cluster.seeds.disk import Disk
 
     site, wanted = load_site(file), wishes.Wishes.read(daemon.state_dir)
     Disk(daemon.state_dir).read_pledge()

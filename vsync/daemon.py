@@ -34,6 +34,10 @@ if __name__ == "__main__":  # this process is only a daemon, so it may change gl
 
 import vsync
 from vsync.client.client import Client
+from vsync.cluster.keystore.folder import Folder, StoredNode
+from vsync.cluster.keystore.wishes import FILE as WISHES_FILE
+from vsync.cluster.keystore.wishes import Wishes
+from vsync.cluster.lifecycle import Command, HostState, Names, decide
 from vsync.config.file import (
     DEFAULT_CONFIG,
     DaemonConfig,
@@ -49,10 +53,6 @@ from vsync.errors import ConfigError, VsyncError
 from vsync.helpers.logs import configure, get_logger, print_error
 from vsync.helpers.text import one_line
 from vsync.ipc.portability import require_gil, require_linux
-from vsync.keystore.folder import Folder, StoredNode
-from vsync.keystore.wishes import FILE as WISHES_FILE
-from vsync.keystore.wishes import Wishes
-from vsync.lifecycle import Command, HostState, Names, decide
 from vsync.runtime.process_setup import set_up_process
 from vsync.runtime.reload import reload, reload_log_settings
 from vsync.runtime.state_directory import record_of
@@ -62,7 +62,7 @@ from vsync.transport.address import may_be_elsewhere
 from vsync.transport.host_names import HostNames
 
 if TYPE_CHECKING:
-    from vsync.runtime.seeds.supervisor import Supervisor
+    from vsync.cluster.seeds.supervisor import Supervisor
 
 __all__ = ["main"]
 
@@ -217,7 +217,7 @@ def _is_in_doubt(settings: Settings, stored: StoredNode, config: str, names: Hos
         names.ask(address)
     if not may_be_elsewhere(settings.transport.listen, stored.own, names.resolve):
         return False
-    from vsync.management.inquiry import ask_nodes, runs_elsewhere
+    from vsync.cluster.management.inquiry import ask_nodes, runs_elsewhere
 
     is_clone = runs_elsewhere(stored, ask_nodes(stored, names.resolve(others)), names.resolve)
     state = HostState.CLONED if is_clone else HostState.RENUMBERED
@@ -239,8 +239,8 @@ class _Host:
     def start(self, systemd: Systemd) -> NodeThread | Supervisor:
         if self._started is not None:
             return self._launch(self._started, systemd)
-        from vsync.runtime.seeds.disk import Disk
-        from vsync.runtime.seeds.supervisor import Supervisor
+        from vsync.cluster.seeds.disk import Disk
+        from vsync.cluster.seeds.supervisor import Supervisor
 
         systemd.notify("STATUS=looking for the cluster")
         site, disk = load_site(self._args.config), Disk(self.daemon.state_dir, self.daemon.socket)

@@ -12,8 +12,8 @@ import click
 from dlm.cli.run import job, locked_command
 from docs.tools.text import markdown
 from vsync.cli.options import EXIT_ERROR, EXIT_NOT_PRIMARY, EXIT_UNREACHABLE
+from vsync.cluster.install.commands import Command, Option, all_commands
 from vsync.health.finding import Level
-from vsync.install.commands import Command, Option, all_commands
 
 CODE = re.compile(r'"([^"]+)"|(?<!\S)(--?[a-zA-Z][\w-]*|\$\w+)')  #: a quoted command, an option or a variable
 COMMON = """\

@@ -14,7 +14,7 @@ import dlm
 import vsync
 from tests.frameworks.pages import PATIENCE_S, Page, needs
 from tests.frameworks.web_requests import post
-from tests.vsync.runtime.seeds.loopback import SECRET, new_address
+from tests.vsync.cluster.seeds.loopback import SECRET, new_address
 from tests.waiting import until
 from vsync.testing.local_cluster import free_ports
 

@@ -15,21 +15,21 @@ from msgpack import packb
 from tests.fuzz.mutation import BYTES, NUMBERS, ODD, TEXTS, at_each_place
 from tests.fuzz.target import Target
 from tests.vsync.key_stores import FULL, KEY, OTHER_KEY, PLAIN, STORED, WITH_AUTOPILOT, managed_list, standing
+from vsync.cluster.keystore import folder, invitation, sealed, wishes
+from vsync.cluster.keystore.autopilot import Autopilot, Identity
+from vsync.cluster.keystore.contents import Invited, KeyStore
+from vsync.cluster.keystore.folder import StoredNode
+from vsync.cluster.keystore.invitation import Invitation
+from vsync.cluster.management import certificates, messages
+from vsync.cluster.management.admission import admit, time_text
+from vsync.cluster.management.autopilot import greetings, rules
+from vsync.cluster.management.autopilot.greetings import Former, Founder, Founding, Newcomer, Running, Verdict
+from vsync.cluster.management.autopilot.seeker import Own, Pledge, Seeker
+from vsync.cluster.seeds import disk
 from vsync.errors import ConfigError, RequestFailed, StateDirectoryError
 from vsync.ipc.remote.key_changes import certificate_of, self_signed
-from vsync.keystore import folder, invitation, sealed, wishes
-from vsync.keystore.autopilot import Autopilot, Identity
-from vsync.keystore.contents import Invited, KeyStore
-from vsync.keystore.folder import StoredNode
-from vsync.keystore.invitation import Invitation
-from vsync.management import certificates, messages
-from vsync.management.admission import admit, time_text
-from vsync.management.autopilot import greetings, rules
-from vsync.management.autopilot.greetings import Former, Founder, Founding, Newcomer, Running, Verdict
-from vsync.management.autopilot.seeker import Own, Pledge, Seeker
 from vsync.quorum.due_votes import next_vote
 from vsync.quorum.node_changes import Change, Situation, changed
-from vsync.runtime.seeds import disk
 from vsync.types.node_list import NodeList
 
 FOUNDING = Founding((b"1", b"2"), StoredNode("sim", 1, managed_list(1, 1), b"", WITH_AUTOPILOT))

@@ -34,9 +34,9 @@ GUIDES = (
     "vsync.transport.datagrams.pieces",
     "vsync.ipc.socket_channel.welcomed", "vsync.ipc.lease_page", "vsync.client.events", "dlm.idle_page",
     "dlm.recipes", "dlm.tooz_driver.layout", "vsync.transport.facts.decode_facts",
-    "vsync.keystore", "vsync.management.messages", "vsync.management.admission",
-    "vsync.management.certificates.is_ahead", "vsync.management.certificates.pin_shown",
-    "vsync.management.certificates.roster_shown",
+    "vsync.cluster.keystore", "vsync.cluster.management.messages", "vsync.cluster.management.admission",
+    "vsync.cluster.management.certificates.is_ahead", "vsync.cluster.management.certificates.pin_shown",
+    "vsync.cluster.management.certificates.roster_shown",
 )  # fmt: skip
 OPTIONS = (
     "-max_len=8192", "-len_control=0", "-rss_limit_mb=0", "-verbosity=0",

@@ -12,15 +12,15 @@ from tests.machines.incidents import (
     stop,
 )
 from tests.machines.rig import MARKS, Rig, eventually
+from vsync.cluster.setup.place import Place
 from vsync.health.signs_of_life import has_looked
-from vsync.setup.place import Place
 
 pytestmark = [pytest.mark.long, *MARKS]
 both_transports = pytest.mark.parametrize("transport", ["zmq", "udp"])
 
 ENDS_AFTER_ONE_STEP = """
 import os, runpy
-from vsync.management.own_node import OwnNode
+from vsync.cluster.management.own_node import OwnNode
 use_keys = OwnNode.use_keys
 OwnNode.use_keys = lambda node, keys: os._exit(9) if len(keys.accepted) > 1 else use_keys(node, keys)
 runpy.run_module("vsync.daemon", run_name="__main__")

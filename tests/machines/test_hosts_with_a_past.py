@@ -16,7 +16,7 @@ both_transports = pytest.mark.parametrize("transport", ["zmq", "udp"])
 SLOW_STOP = """
 import os, sys, time
 from vsync.cli import run
-from vsync.setup.service import Daemon
+from vsync.cluster.setup.service import Daemon
 
 def slow_stop(daemon, stop=Daemon.stop):
     time.sleep(daemon.is_running())

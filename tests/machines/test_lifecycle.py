@@ -10,8 +10,8 @@ import shutil
 import pytest
 
 from tests.machines.rig import MARKS, ROOT, Rig, eventually
-from vsync.keystore.folder import Folder
-from vsync.lifecycle import TABLE, Command, HostState
+from vsync.cluster.keystore.folder import Folder
+from vsync.cluster.lifecycle import TABLE, Command, HostState
 
 pytestmark = [pytest.mark.long, *MARKS]
 
@@ -87,7 +87,7 @@ class Stage:
         match self.state:
             case S.INITIALIZING:
                 # The command ends between the state and the configuration.
-                script = "from vsync.setup.place import Place; Place.write_config = lambda *_: exit(9)"
+                script = "from vsync.cluster.setup.place import Place; Place.write_config = lambda *_: exit(9)"
                 script += "; from vsync.cli import main; main()"
                 assert host.run(f"python -c '{script}' restore {self.rig.folder}/backup --yes --dir DIR").code == 9
             case S.JOINING:

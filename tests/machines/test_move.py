@@ -26,7 +26,7 @@ run(sys.argv[2:])
 IN_STEP = """
 import os, pathlib, sys, time
 from vsync.cli import run
-from vsync.setup.service import Daemon
+from vsync.cluster.setup.service import Daemon
 
 def meet(step):
     pathlib.Path(f"../{step}-{os.uname().nodename}").touch()
@@ -40,8 +40,8 @@ sys.exit(run(sys.argv[1:]))
 #: Asks node 1 to move the node of this host, without the checks of the command.
 ASK_MEMBER = """
 from vsync.errors import RequestFailed
-from vsync.keystore.folder import Folder
-from vsync.management.inquiry import ask_nodes, call_as_node
+from vsync.cluster.keystore.folder import Folder
+from vsync.cluster.management.inquiry import ask_nodes, call_as_node
 stored = Folder("node/state").read()
 listed = ask_nodes(stored, ["10.0.0.1:7410"])[0].node_list
 request = {"node": stored.node, "added": stored.node_list.added_in(stored.node), "after": listed.digest}
@@ -224,10 +224,10 @@ def test_neither_a_clone_nor_a_replaced_machine_can_move(rig):
 def test_a_move_is_repeated_after_an_interruption_and_a_boot_at_any_step(rig, name):
     machines, mover = rig.cluster("ab"), rig[name]
     steps = (
-        "vsync.setup.service.Daemon.stop",
-        "vsync.setup.move._ask_members",
+        "vsync.cluster.setup.service.Daemon.stop",
+        "vsync.cluster.setup.move._ask_members",
         "vsync.runtime.state_directory.StateDirectory.write",
-        "vsync.keystore.folder.Folder.write",
+        "vsync.cluster.keystore.folder.Folder.write",
     )
     for number, step in enumerate(steps):
         address = f"{mover.address}:{7500 + 10 * number}"

@@ -14,7 +14,7 @@ RESTORE = "vsync restore ../saved --yes --dir DIR"
 PAUSED = """
 import sys
 from vsync.cli import run
-from vsync.setup.service import Daemon
+from vsync.cluster.setup.service import Daemon
 start = Daemon.start
 def paused(*args, **more):
     print("paused", flush=True)

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.machines.rig import MARKS, at_once, eventually
-from vsync.keystore.folder import Folder
+from vsync.cluster.keystore.folder import Folder
 
 pytestmark = [pytest.mark.long, pytest.mark.timing, *MARKS]
 

@@ -9,9 +9,9 @@ import pytest
 
 from tests.machines import advice
 from tests.machines.rig import MARKS, eventually
-from vsync.keystore.folder import Folder
-from vsync.keystore.join_secret import read_secret
-from vsync.management.certificates import seeker_secret
+from vsync.cluster.keystore.folder import Folder
+from vsync.cluster.keystore.join_secret import read_secret
+from vsync.cluster.management.certificates import seeker_secret
 
 pytestmark = [pytest.mark.long, pytest.mark.timing, *MARKS]
 

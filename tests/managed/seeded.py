@@ -9,8 +9,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 from tests.managed.hosts import Hosts
 from tests.waiting import until
-from vsync.keystore.folder import Folder
-from vsync.runtime.seeds.disk import Disk
+from vsync.cluster.keystore.folder import Folder
+from vsync.cluster.seeds.disk import Disk
 
 
 class SeededHosts(Hosts):

@@ -17,10 +17,10 @@ import dlm
 import vsync
 from tests.managed.hosts import VSYNC, Hosts
 from tests.waiting import until
+from vsync.cluster.keystore.backup import read_backup
+from vsync.cluster.keystore.contents import MAX_BYTES, Client
 from vsync.ipc.framing import MAX_IPC_FRAME
 from vsync.ipc.remote.key_changes import certificate_of, new_pem
-from vsync.keystore.backup import read_backup
-from vsync.keystore.contents import MAX_BYTES, Client
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 

@@ -18,8 +18,8 @@ import vsync
 from dlm.testing.clusters import MemoryCluster
 from tests.managed.hosts import Hosts
 from tests.waiting import until
-from vsync.keystore.folder import Folder
-from vsync.keystore.invitation import Invitation
+from vsync.cluster.keystore.folder import Folder
+from vsync.cluster.keystore.invitation import Invitation
 from vsync.testing.local_cluster import LocalCluster
 from vsync.types.settings import Settings
 

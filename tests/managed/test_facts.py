@@ -13,7 +13,7 @@ import dlm
 from dlm.node.facts.access import QUOTAS
 from dlm.table.grants.pins import Purpose
 from tests.managed.hosts import Hosts
-from vsync.keystore.backup import read_backup
+from vsync.cluster.keystore.backup import read_backup
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 

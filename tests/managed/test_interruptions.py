@@ -14,7 +14,7 @@ from tests.effort import sample
 from tests.lab.ring.network_namespaces import missing
 from tests.managed.interruptions import NAMES, VOTES, Cluster, Locks
 from tests.waiting import until
-from vsync.keystore.folder import Folder
+from vsync.cluster.keystore.folder import Folder
 
 MISSING = missing()
 pytestmark = [

@@ -5,9 +5,9 @@ import pytest
 import vsync
 from tests.managed.hosts import Hosts
 from tests.waiting import until
+from vsync.cluster.keystore.ports import COUNT, FIRST, join_address
+from vsync.cluster.management.local_store import LocalStore
 from vsync.config.addresses import port_in_use
-from vsync.keystore.ports import COUNT, FIRST, join_address
-from vsync.management.local_store import LocalStore
 from vsync.runtime.state_directory import StateDirectory
 from vsync.runtime.subprocesses import Subprocesses
 

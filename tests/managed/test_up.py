@@ -10,7 +10,7 @@ import pytest
 import dlm
 from tests.managed.seeded import SeededHosts
 from tests.waiting import until
-from vsync.keystore.wishes import Wishes
+from vsync.cluster.keystore.wishes import Wishes
 from vsync.types.settings import Settings
 
 pytestmark = [pytest.mark.live, pytest.mark.long]

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.managed.seeded import SeededHosts
-from tests.vsync.runtime.seeds.loopback import seeded
+from tests.vsync.cluster.seeds.loopback import seeded
 from tests.waiting import until
 
 pytestmark = [pytest.mark.live, pytest.mark.long]

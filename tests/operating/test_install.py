@@ -12,11 +12,11 @@ import pytest
 
 from tests.frameworks.pages import ROOT, needs
 from vsync import cli
+from vsync.cluster.install import system
+from vsync.cluster.install.commands import all_commands
 from vsync.config.file import load
 from vsync.config.plugins import load_services
 from vsync.errors import VsyncError
-from vsync.install import system
-from vsync.install.commands import all_commands
 from vsync.transport.cluster_key import create_key_file
 
 BIN = Path(sys.executable).parent
@@ -75,7 +75,7 @@ def test_the_wheel_has_the_files(tmp_path):
 
     (wheel,) = WheelBuilder(str(ROOT)).build(directory=str(tmp_path), versions=["standard"])
     with zipfile.ZipFile(wheel) as archive:
-        assert {str(path.relative_to(ROOT)) for path in (ROOT / "vsync/install/files").iterdir()} < set(
+        assert {str(path.relative_to(ROOT)) for path in (ROOT / "vsync/cluster/install/files").iterdir()} < set(
             archive.namelist()
         )
 

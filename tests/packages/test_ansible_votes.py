@@ -5,7 +5,7 @@ from itertools import combinations
 import pytest
 
 from tests.packages.support import PLAYBOOK
-from tests.vsync.management.autopilot.cluster import Cluster
+from tests.vsync.cluster.management.autopilot.cluster import Cluster
 
 HOSTS = range(1, 6)
 

@@ -24,13 +24,13 @@ from dlm.table.grants.pins import PIN
 from dlm.table.lockspace_options import Configured
 from dlm.table.table import Table
 from vsync import ClusterKey
-from vsync.keystore.backup import read_backup
-from vsync.keystore.folder import Folder
-from vsync.keystore.wishes import Wishes
+from vsync.cluster.keystore.backup import read_backup
+from vsync.cluster.keystore.folder import Folder
+from vsync.cluster.keystore.wishes import Wishes
+from vsync.cluster.seeds.disk import Disk
 from vsync.replication.importing.file import read as read_snapshot
 from vsync.replication.importing.source import Source
 from vsync.ring.state_record import StateRecord
-from vsync.runtime.seeds.disk import Disk
 from vsync.runtime.state_directory import StateDirectory
 from vsync.types.views import ClusterConfig, Peer
 

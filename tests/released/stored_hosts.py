@@ -18,8 +18,8 @@ from pathlib import Path
 from tests.managed.hosts import Hosts
 from tests.released.cluster import with_addresses
 from tests.waiting import until
-from vsync.keystore.folder import Folder
-from vsync.keystore.invitation import Invitation
+from vsync.cluster.keystore.folder import Folder
+from vsync.cluster.keystore.invitation import Invitation
 from vsync.testing.local_cluster import die_with_parent
 
 STORED_HOST = "127.0.0.1"

@@ -19,9 +19,9 @@ from dlm.keep_secrets import ticket_of
 from dlm.recipes.notifier import group_of
 from dlm.tooz_driver import layout
 from tests.released.cluster import SIXTH
+from vsync.cluster.keystore.folder import Folder
+from vsync.cluster.management.certificates import invitation_secret, member_secret, pin_of
 from vsync.ipc.remote.key_list import read_key_list
-from vsync.keystore.folder import Folder
-from vsync.management.certificates import invitation_secret, member_secret, pin_of
 from vsync.quorum.policy import _name as cluster_id
 from vsync.replication.importing.proof import _marks
 from vsync.transport.cluster_key import ClusterKey

@@ -27,7 +27,7 @@ from tests.released.cluster import (
 )
 from tests.released.stored_hosts import StoredHosts
 from tests.waiting import until
-from vsync.runtime.seeds.disk import Disk
+from vsync.cluster.seeds.disk import Disk
 
 pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing]  # the timers are the stored ones
 

@@ -31,7 +31,7 @@ from tests.monitoring.stage import becomes, exporter, get
 from tests.released.cluster import LAST, version_of
 from tests.repo.examples import check_docstring_example, check_example, kept_demo, running
 from tests.repo.pages import ROOT, blocks
-from tests.vsync.runtime.seeds.loopback import SECRET, new_address
+from tests.vsync.cluster.seeds.loopback import SECRET, new_address
 from vsync.testing.local_cluster import free_ports
 
 DOCUMENTED = json.loads((LAST / "documented.json").read_text())

@@ -54,9 +54,15 @@ OTHERS = {
     "dlm.table.messages:Kind.ARRIVE": (43, KIND),
     "dlm.table.messages:Kind.COUNT": (41, KIND),
     "dlm.table.messages:Kind.PERMIT": (42, KIND),
-    "vsync.keystore.contents:MAX_BYTES": (2 << 20, "every node must accept the largest key store of the others"),
-    "vsync.management.messages:MAX_REQUEST": (8192, "a join port refuses a longer request"),
-    "vsync.management.messages:VERSION": (1, "nodes fetch the key store from each other with this protocol"),
+    "vsync.cluster.keystore.contents:MAX_BYTES": (
+        2 << 20,
+        "every node must accept the largest key store of the others",
+    ),
+    "vsync.cluster.management.messages:MAX_REQUEST": (8192, "a join port refuses a longer request"),
+    "vsync.cluster.management.messages:VERSION": (
+        1,
+        "nodes fetch the key store from each other with this protocol",
+    ),
     "vsync.types.node_list:DIGEST_BYTES": (16, "a node recognizes a managed cluster by a digest of this length"),
     "vsync.types.node_list:MAX_BYTES": (8192, "every member decides by it whether a change of the nodes is made"),
     "vsync.types.node_list:MAX_LINKS": (8, "a node refuses a node list with more addresses"),

@@ -64,7 +64,7 @@ def with_key(text):
     return text.replace('# key = "cluster.key"', 'key = "cluster.key"')
 
 
-CURRENT = configurations(ROOT / "configs", ROOT / "vsync/install/files")
+CURRENT = configurations(ROOT / "configs", ROOT / "vsync/cluster/install/files")
 RELEASED = configurations(LAST / "shipped")
 for files in (CURRENT, RELEASED):
     files["vsync.yaml"] = with_node_list(files["vsync.yaml"])

@@ -9,7 +9,7 @@ import dlm.aio
 from docs.tools import api, reference
 from docs.tools.exceptions import RULES
 from docs.tools.text import ROOT
-from vsync.install.commands import all_commands
+from vsync.cluster.install.commands import all_commands
 
 
 @pytest.mark.parametrize("name", reference.PAGES)

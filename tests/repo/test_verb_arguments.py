@@ -9,7 +9,7 @@ from dlm.modes import EX, NL
 from dlm.node.requests import plain_requests, verbs
 from dlm.node.requests.known_arguments import DLM
 from tests.live.cores import Cores
-from vsync.management import commands
+from vsync.cluster.management import commands
 from vsync.service import Credentials, Service
 from vsync.services import nodes, status
 from vsync.services.known_arguments import GROUP, NODE, NODES, STATES

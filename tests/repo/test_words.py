@@ -2,7 +2,7 @@
 
 import re
 
-from vsync.install.commands import all_commands
+from vsync.cluster.install.commands import all_commands
 
 
 def test_the_help_has_no_rule_number_and_no_old_release():

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from vsync.keystore.autopilot import Autopilot, Identity, Stopping
-from vsync.keystore.contents import Client, Invited, KeyStore
-from vsync.keystore.folder import StoredNode
-from vsync.management.own_node import Standing
+from vsync.cluster.keystore.autopilot import Autopilot, Identity, Stopping
+from vsync.cluster.keystore.contents import Client, Invited, KeyStore
+from vsync.cluster.keystore.folder import StoredNode
+from vsync.cluster.management.own_node import Standing
 from vsync.quorum.due_votes import Due
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.key_change import Keys

@@ -7,9 +7,9 @@ import sys
 import pytest
 
 from tests.vsync.some_statuses import cluster
+from vsync.cluster.setup.diagnosis import LocalHost
 from vsync.health import findings, remedies, unreachable
 from vsync.health.steps import Site
-from vsync.setup.diagnosis import LocalHost
 
 SYSTEMD = re.compile("systemd|systemctl|journalctl|timedatectl|LimitNOFILE")
 POD, COMPOSE = "/var/lib/vsync/node", "/var/lib/vsync/state"
@@ -52,7 +52,7 @@ def test_a_daemon_that_is_process_1_is_handled_through_its_container(state_dir):
 
 @pytest.mark.parametrize("has_systemd", [False, True])
 def test_the_usual_paths_suggest_systemd_only_where_it_runs(monkeypatch, has_systemd):
-    monkeypatch.setattr("vsync.setup.diagnosis.has_systemd", lambda: has_systemd)
+    monkeypatch.setattr("vsync.cluster.setup.diagnosis.has_systemd", lambda: has_systemd)
     status = with_dead_node(POD, 7)
     assert bool(SYSTEMD.search(remedy(status, LocalHost("s").site(Site.of(status))))) == has_systemd
 

@@ -3,10 +3,10 @@
 import pytest
 
 from tests.vsync.some_statuses import cluster
+from vsync.cluster.setup.diagnosis import LocalHost
 from vsync.health import findings, remedies
 from vsync.health.finding import warning
 from vsync.health.steps import Site
-from vsync.setup.diagnosis import LocalHost
 
 PROGRAM = "the program that embeds the node"
 DETAILS = {

@@ -85,7 +85,7 @@ def check(url: str | None, as_json: bool, folder: str | None, max_wait: float | 
 def _examine(
     url: str | None, folder: str | None, max_wait: float | None, timeout: float
 ) -> tuple[str, list[Finding]]:
-    from vsync.setup.diagnosis import LocalHost
+    from vsync.cluster.setup.diagnosis import LocalHost
 
     host = LocalHost.find(url, folder)
     answer = probe(host.url, timeout=min(timeout, 1), patience=max(timeout - 1, 0))

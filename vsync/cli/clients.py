@@ -14,9 +14,9 @@ import click
 
 from vsync.cli.options import manage, print_json, url_option
 from vsync.client.client import Client, connect
+from vsync.cluster.keystore.ports import client_address
 from vsync.errors import ConfigError, NotConnected
 from vsync.helpers.text_table import say, show
-from vsync.keystore.ports import client_address
 from vsync.types.node_list import parse_address
 
 _USUAL_CONFIG = "/etc/vsync/vsyncd.toml"
@@ -169,8 +169,8 @@ def revoke(name: str, file: str, url: str | None) -> int:
 
 def _manager(url: str | None, file: str) -> Client | None:
     """Return a session with the daemon if its cluster is managed, and ``None`` if the key list is a file."""
+    from vsync.cluster.keystore.folder import Folder
     from vsync.config.file import DEFAULT_SOCKET, cluster_name, local_daemon
-    from vsync.keystore.folder import Folder
 
     asked = url or (os.environ.get("VSYNC_URL") if file == _USUAL_CONFIG else None)
     socket, must_answer, cluster = DEFAULT_SOCKET, bool(asked) and not os.path.exists(file), None

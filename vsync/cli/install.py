@@ -7,8 +7,8 @@ from pathlib import Path
 
 import click
 
+from vsync.cluster.install import system
 from vsync.helpers.text_table import say
-from vsync.install import system
 
 
 def _plain_path(context: click.Context, parameter: click.Parameter, text: str | None) -> Path | None:
@@ -49,7 +49,7 @@ def install(root: str | None, prefix: Path, bin_dir: Path, only_list: bool) -> i
     The command also creates the user "vsync", links to the programs, a logrotate file and an example configuration.
     It does not start the service or overwrite any file in /etc. Run it again after an upgrade.
     """
-    from vsync.install.layout import layout, temporary_environment
+    from vsync.cluster.install.layout import layout, temporary_environment
 
     if root == "":
         raise click.UsageError("--root is empty; specify a directory, or omit the option to install on this host")

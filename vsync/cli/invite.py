@@ -9,9 +9,9 @@ import click
 
 from vsync.cli.options import daemon_options, manage, print_json
 from vsync.client.client import connect
+from vsync.cluster.keystore.invitation import MAX_VALID_S
 from vsync.helpers.option_types import time_type
 from vsync.helpers.text_table import say, show
-from vsync.keystore.invitation import MAX_VALID_S
 
 
 @click.command()

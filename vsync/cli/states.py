@@ -77,9 +77,9 @@ def export(name: str, file: str, url: str | None, as_json: bool) -> int:
     Programs may continue to write meanwhile. "vsync states import" reads the file, and so does "snapshot=" after
     a downgrade. The command overwrites an earlier snapshot of the same state, but no other file.
     """
+    from vsync.cluster.setup.place import writing
     from vsync.replication.admin import export_state
     from vsync.replication.importing.file import read
-    from vsync.setup.place import writing
 
     target = Path(os.path.realpath(file))
     with writing(target):

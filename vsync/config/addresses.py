@@ -12,9 +12,9 @@ import socket
 from collections.abc import Collection, Iterator, Sequence
 from typing import NamedTuple
 
+from vsync.cluster.keystore import ports
 from vsync.errors import ConfigError
 from vsync.helpers.url import host_text
-from vsync.keystore import ports
 from vsync.transport.address import include_ipv4, is_local
 from vsync.types.node_list import NAME, parse_address
 

@@ -9,9 +9,9 @@ import re
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
+from vsync.cluster.keystore.folder import Folder, StoredNode
+from vsync.cluster.keystore.ports import client_address, join_address
 from vsync.errors import StateDirectoryError
-from vsync.keystore.folder import Folder, StoredNode
-from vsync.keystore.ports import client_address, join_address
 from vsync.transport.address import is_lost
 from vsync.types.node_list import Peer
 

@@ -16,6 +16,8 @@ from dataclasses import dataclass, field, fields, replace
 from pathlib import Path
 from typing import Any
 
+from vsync.cluster.keystore.folder import Folder, StoredNode
+from vsync.cluster.lifecycle import Command, HostState, Names, refusal
 from vsync.config.adopted import default_client_port, name_in_paths
 from vsync.config.groups import read_groups
 from vsync.config.nodes import on_corosync, own_peer, read_peers
@@ -26,8 +28,6 @@ from vsync.config.table import Section
 from vsync.config.toml import read_toml
 from vsync.errors import ConfigError
 from vsync.helpers.pasted_keys import PASTED_KEY, is_pasted_key
-from vsync.keystore.folder import Folder, StoredNode
-from vsync.lifecycle import Command, HostState, Names, refusal
 from vsync.transport.cluster_key import load_key
 from vsync.transport.config import NEEDS_KEY, TRANSPORTS, TransportConfig, check_addresses, check_key
 from vsync.transport.key_change import Keys

@@ -9,10 +9,10 @@ from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 
+from vsync.cluster.keystore.folder import Folder
 from vsync.config.file import key_files, load_keys
 from vsync.config.toml import read_toml
 from vsync.errors import ConfigError, StateDirectoryError
-from vsync.keystore.folder import Folder
 
 
 @contextlib.contextmanager

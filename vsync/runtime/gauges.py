@@ -16,10 +16,10 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from vsync.cluster.keystore.folder import Folder
 from vsync.config.file import load
 from vsync.errors import VsyncError
 from vsync.ipc.room import KEPT_DESCRIPTORS, OWN_DESCRIPTORS
-from vsync.keystore.folder import Folder
 from vsync.types.views import ClusterConfig
 
 LOOK_S = 1.0

@@ -30,9 +30,9 @@ from vsync.transport.config import TransportConfig
 from vsync.types.views import ClusterConfig
 
 if TYPE_CHECKING:
+    from vsync.cluster.seeds.embedded import Seeded
+    from vsync.cluster.seeds.supervisor import Supervisor
     from vsync.ipc.aio import LoopChannel
-    from vsync.runtime.seeds.embedded import Seeded
-    from vsync.runtime.seeds.supervisor import Supervisor
 
 
 RECORDER_BYTES = 16 << 20
@@ -122,7 +122,7 @@ class Node:
         require_gil()
         self._seeded: Seeded | None = None
         if seeds is not None:
-            from vsync.runtime.seeds.embedded import Seeded, wishes_of
+            from vsync.cluster.seeds.embedded import Seeded, wishes_of
 
             wishes = wishes_of(seeds, expect, secret, name, address, remove_after, leave_on_stop, voters, no_vote)
             self._seeded = Seeded(wishes, config, transport, state_dir, seconds_to_wait(join_timeout))

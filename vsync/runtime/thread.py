@@ -11,6 +11,9 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from vsync.cluster.keystore.folder import Folder
+from vsync.cluster.keystore.wishes import Wishes
+from vsync.cluster.management.on_demand import OnDemand, attach
 from vsync.config.file import load_keys
 from vsync.config.new_cluster import keep_at_start, take_declaration
 from vsync.config.plugins import check_services, load_services
@@ -22,9 +25,6 @@ from vsync.helpers.logs import get_logger
 from vsync.ipc.channel import Channel
 from vsync.ipc.local import LocalChannel
 from vsync.ipc.reply import Reply, wait_until
-from vsync.keystore.folder import Folder
-from vsync.keystore.wishes import Wishes
-from vsync.management.on_demand import OnDemand, attach
 from vsync.ring.state_record import stored_lease
 from vsync.runtime.loop import Loop
 from vsync.runtime.loop.cgroups import cpu_share

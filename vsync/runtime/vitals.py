@@ -9,18 +9,18 @@ from pathlib import Path
 from typing import Any
 
 import vsync
+from vsync.cluster.keystore.wishes import Wishes
+from vsync.cluster.seeds.declared import Declarations
 from vsync.core.core import Core
 from vsync.errors import NotConnected
 from vsync.helpers.clock import boot_us, wall_us
 from vsync.helpers.text import one_line
-from vsync.keystore.wishes import Wishes
 from vsync.ring.outputs import LogEvent
 from vsync.ring.roll_call import probation
 from vsync.runtime.disk_watch import DiskWatch
 from vsync.runtime.gauges import Gauges
 from vsync.runtime.next_start import NextStart
 from vsync.runtime.overview import Overview
-from vsync.runtime.seeds.declared import Declarations
 from vsync.transport import Transport
 from vsync.transport.facts import KEY_LIST, LEFT, FactExchange, Facts
 from vsync.transport.redundant import RedundantLinks

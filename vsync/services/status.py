@@ -21,7 +21,7 @@ from vsync.types.status.problem import Problem
 from vsync.types.views import ClusterConfig, Member, QuorumResult, View
 
 BRIEF_GROUPS = 50  #: in a brief status
-#: Commands on the key store. They need files and TLS, so ``vsync.management`` carries them out.
+#: Commands on the key store. They need files and TLS, so ``vsync.cluster.management`` carries them out.
 MANAGEMENT_VERBS = (
     "adopt", "invite", "invitations", "revoke_invitation", "rotate_key", "clients", "add_client", "revoke_client",
     "backup", "autopilot", "set_autopilot", "resign", "keep_quorum", "conflict", "withhold_vote",

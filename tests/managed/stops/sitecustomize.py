@@ -61,17 +61,20 @@ def present(_, store, standing):
 
 #: By module: a function, what is called before it, and what after it has returned.
 WRAPPED = {
-    "vsync.setup.place": [
+    "vsync.cluster.setup.place": [
         ("Place.host_secret", None, at("secret written")),
         ("Place.write_state", None, at("state written")),
         ("Place.write_config", None, at("configuration written")),
     ],
-    "vsync.setup.join": [("_ask", None, at("reply received")), ("join", None, at("command ends"))],
-    "vsync.management.answers": [("Answers._join", at("request sent"), None)],
-    "vsync.management.changes": [("Changes.propose", name_change, None), ("Changes.name_in_list", fetched, None)],
-    "vsync.management.members": [("Members.ask", written, None)],
+    "vsync.cluster.setup.join": [("_ask", None, at("reply received")), ("join", None, at("command ends"))],
+    "vsync.cluster.management.answers": [("Answers._join", at("request sent"), None)],
+    "vsync.cluster.management.changes": [
+        ("Changes.propose", name_change, None),
+        ("Changes.name_in_list", fetched, None),
+    ],
+    "vsync.cluster.management.members": [("Members.ask", written, None)],
     "vsync.services.nodes": [("NodesService.deliver", None, ordered)],
-    "vsync.management.local_store": [
+    "vsync.cluster.management.local_store": [
         ("LocalStore.__init__", None, at("daemon started")),
         ("LocalStore.follow", None, at("ring joined")),
         ("LocalStore._make_present", None, present),

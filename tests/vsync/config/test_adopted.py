@@ -6,9 +6,9 @@ from types import SimpleNamespace
 import pytest
 
 from tests.vsync.key_stores import STORED
+from vsync.cluster.keystore.folder import Folder
 from vsync.config.file import load
 from vsync.errors import ConfigError
-from vsync.keystore.folder import Folder
 from vsync.runtime.next_start import LOOKS_PER_READ, NextStart
 
 

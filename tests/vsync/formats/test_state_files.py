@@ -6,9 +6,9 @@ import msgpack
 import pytest
 
 from tests.vsync.key_stores import KEY
+from vsync.cluster.keystore import sealed
+from vsync.cluster.keystore.wishes import Wishes
 from vsync.errors import StateDirectoryError
-from vsync.keystore import sealed
-from vsync.keystore.wishes import Wishes
 from vsync.ring.state_record import StateRecord
 from vsync.services.groups.stored import Expected, Stored
 from vsync.types.views import RingId

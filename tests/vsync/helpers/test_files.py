@@ -6,14 +6,14 @@ from pathlib import Path
 import pytest
 
 from tests.vsync.hand_saved import OTHER_ENCODINGS
+from vsync.cluster.keystore.backup import read_backup
+from vsync.cluster.keystore.join_secret import read_secret
 from vsync.config.toml import read_toml
 from vsync.errors import VsyncError
 from vsync.helpers.files import decode_text
 from vsync.ipc.remote.key_changes import fingerprint_of_file
 from vsync.ipc.remote.key_list import read_key_list
 from vsync.ipc.remote.tls import client_context
-from vsync.keystore.backup import read_backup
-from vsync.keystore.join_secret import read_secret
 from vsync.transport.cluster_key import load_key
 
 SAMPLES = Path(__file__).parents[2] / "released/e4889033"

@@ -13,8 +13,8 @@ from dlm.cli.commands import program
 from dlm.cli.run import command_line
 from vsync import daemon, demo
 from vsync.cli.config import _pair
+from vsync.cluster.install.commands import all_commands
 from vsync.helpers.habits import url_option, with_habits
-from vsync.install.commands import all_commands
 
 MAINS = {"vsync": vsync.cli.run, "vsyncd": daemon.main, "dlm": dlm.cli.main}
 TIMES = {"5s": 5, "500ms": 0.5, "2m": 120, "1h": 3600, "7": 7}

@@ -206,7 +206,7 @@ def test_a_python_without_sqlite_is_refused_with_the_remedy(tmp_path, monkeypatc
 
 @pytest.mark.long
 def test_nothing_but_a_store_needs_sqlite():
-    program = "import sys; sys.modules['sqlite3'] = None; import dlm, vsync.daemon, vsync.setup.restore"
+    program = "import sys; sys.modules['sqlite3'] = None; import dlm, vsync.daemon, vsync.cluster.setup.restore"
     subprocess.run([sys.executable, "-c", program], check=True)
 
 

@@ -18,8 +18,8 @@ from vsync.helpers.files import replace_file
 from vsync.helpers.text_table import say
 
 if TYPE_CHECKING:
-    from vsync.keystore.backup import Backup
-    from vsync.setup.place import Place
+    from vsync.cluster.keystore.backup import Backup
+    from vsync.cluster.setup.place import Place
     from vsync.types.status.node import Status
 
 _ACCEPT = (
@@ -45,9 +45,9 @@ def backup(file: str, folder: str | None, url: str | None, as_json: bool) -> int
 
     The backup has no replicated states. Save those with "vsync states export".
     """
+    from vsync.cluster.keystore.backup import MAX_MIB, Backup
+    from vsync.cluster.setup.place import Place, writing
     from vsync.health.stores import STORE, outdated
-    from vsync.keystore.backup import MAX_MIB, Backup
-    from vsync.setup.place import Place, writing
 
     with connect(url if folder is None else Place.of(folder).configured().socket, "vsync") as client:
         reply = manage(client, "backup")
@@ -98,9 +98,9 @@ def restore(
 
     If the command is interrupted, run it again to complete the remaining steps.
     """
-    from vsync.keystore.backup import is_standard_input, read_backup
-    from vsync.setup.restore import restore
-    from vsync.setup.service import Daemon
+    from vsync.cluster.keystore.backup import is_standard_input, read_backup
+    from vsync.cluster.setup.restore import restore
+    from vsync.cluster.setup.service import Daemon
 
     if is_standard_input(file) and not yes and not os.isatty(0):
         raise click.UsageError("standard input cannot supply both the backup and the confirmation; add --yes")
@@ -129,7 +129,7 @@ def restore(
 
 def _rows(client: Client, store: str) -> dict[bytes, bytes]:
     """A node lacks a current copy for a moment after each view change."""
-    from vsync.management.changes import persist
+    from vsync.cluster.management.changes import persist
 
     rows: dict[bytes, bytes] = {}
     page = persist(lambda: manage(client, "rows", store=store))["rows"]
@@ -141,7 +141,7 @@ def _rows(client: Client, store: str) -> dict[bytes, bytes]:
 
 def _check_replaceable(path: Path, saved: Backup, is_outdated: bool) -> None:
     """The nodes' certificate identifies a cluster: it outlasts a restore, and names are often equal."""
-    from vsync.keystore.backup import read_backup
+    from vsync.cluster.keystore.backup import read_backup
 
     is_empty = path.is_file() and path.stat().st_size == 0
     if is_empty or not path.exists():
@@ -164,8 +164,8 @@ def _check_replaceable(path: Path, saved: Backup, is_outdated: bool) -> None:
 
 
 def _summary(saved: Backup) -> dict[str, Any]:
+    from vsync.cluster.management.admission import time_text
     from vsync.ipc.remote.key_list import ClientKey
-    from vsync.management.admission import time_text
 
     clients = [ClientKey(*client).row() for client in saved.clients]
     rows = {name: len(rows) for name, rows in saved.stores.items()}

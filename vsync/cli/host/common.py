@@ -11,12 +11,12 @@ import click
 
 from vsync.cli.options import print_json, seconds
 from vsync.cli.render import when_votes_come
+from vsync.cluster.keystore import ports
 from vsync.helpers.text_table import say
-from vsync.keystore import ports
 from vsync.types.node_list import parse_address
 
 if TYPE_CHECKING:
-    from vsync.setup.place import Place
+    from vsync.cluster.setup.place import Place
 
 
 directory_option = click.option(
@@ -66,8 +66,8 @@ def node_options(command: Callable[..., Any]) -> Callable[..., Any]:
 @contextlib.contextmanager
 def opened_place(folder: str | None) -> Iterator[Place]:
     """Lock the place for a command that creates a node, and install the service if there is no ``folder``."""
-    from vsync.install.system import install_service
-    from vsync.setup.place import Place
+    from vsync.cluster.install.system import install_service
+    from vsync.cluster.setup.place import Place
 
     with Place.of(folder).opened() as place:
         if place.is_system:

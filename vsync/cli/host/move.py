@@ -36,10 +36,10 @@ def move(
     To move one node, run the command on its host with --address. To move several, run it on every host with the
     same NODE=ADDRESS arguments. If a node is on several networks, separate its addresses with commas.
     """
-    from vsync.setup import readiness
-    from vsync.setup.move import THIS_NODE, move
-    from vsync.setup.place import Place
-    from vsync.setup.service import Daemon, NotReady
+    from vsync.cluster.setup import readiness
+    from vsync.cluster.setup.move import THIS_NODE, move
+    from vsync.cluster.setup.place import Place
+    from vsync.cluster.setup.service import Daemon, NotReady
 
     wishes = _by_name(pairs) | ({THIS_NODE: addresses} if addresses else {})
     if not wishes:

@@ -8,11 +8,11 @@ import click
 
 from vsync.cli.host.common import directory_option, json_option, tell, wait_option
 from vsync.cli.options import EXIT_NOT_PRIMARY, print_json, seconds
+from vsync.cluster.lifecycle import Command
 from vsync.errors import ConfigError, VsyncError
-from vsync.lifecycle import Command
 
 if TYPE_CHECKING:
-    from vsync.setup.place import Place
+    from vsync.cluster.setup.place import Place
 
 
 START_S = 60.0  #: until the daemon answers
@@ -41,11 +41,11 @@ def start(folder: str | None, wait: float | None, as_json: bool) -> int:
     It also enables the systemd service, so that the node starts at boot. It never creates a cluster, unless
     "vsync up" has told this host to found one.
     """
-    from vsync.setup import readiness
-    from vsync.setup.leave import take_votes_back
-    from vsync.setup.place import Place
-    from vsync.setup.service import Daemon, NotReady
-    from vsync.setup.survey import survey
+    from vsync.cluster.setup import readiness
+    from vsync.cluster.setup.leave import take_votes_back
+    from vsync.cluster.setup.place import Place
+    from vsync.cluster.setup.service import Daemon, NotReady
+    from vsync.cluster.setup.survey import survey
 
     with Place.of(folder).opened(create=False) as place:
         host, daemon = survey(place, is_start=True), Daemon(place)
@@ -81,8 +81,8 @@ def stop(folder: str | None, force: bool, as_json: bool) -> int:
     The node still belongs to the cluster, and keeps its vote. If the other members need it for their quorum, the
     command refuses. To stop all nodes, pass --force.
     """
-    from vsync.setup.place import Displaced, Place
-    from vsync.setup.service import Daemon
+    from vsync.cluster.setup.place import Displaced, Place
+    from vsync.cluster.setup.service import Daemon
 
     place = Place.of(folder)
     try:
@@ -134,8 +134,8 @@ def leave(folder: str | None, yes: bool, force: bool, wait: float, as_json: bool
     The other nodes keep their quorum and their locks. This node's keys and state are deleted, and its configuration
     file is renamed to vsyncd.toml.old. If this is the only node, the cluster ceases to exist.
     """
-    from vsync.setup.leave import leave
-    from vsync.setup.place import Place
+    from vsync.cluster.setup.leave import leave
+    from vsync.cluster.setup.place import Place
 
     def confirm(question: str) -> None:
         if not yes:

@@ -36,8 +36,8 @@ def init(folder: str | None, wait: float, as_json: bool, transport: str | None, 
     port, or if this host has left a cluster that may still exist.
     """
     require_linux("a node")
-    from vsync.setup.footprint import footprint
-    from vsync.setup.init import Wishes, init
+    from vsync.cluster.setup.footprint import footprint
+    from vsync.cluster.setup.init import Wishes, init
 
     with opened_place(folder) as place:
         before, stored = footprint(place), place.stored()
@@ -69,10 +69,10 @@ def join(
     If the command is interrupted, run it again to complete the remaining steps.
     """
     require_linux("a node")
-    from vsync.keystore.invitation import Invitation
-    from vsync.setup.footprint import footprint
-    from vsync.setup.join import join
-    from vsync.setup.service import Daemon
+    from vsync.cluster.keystore.invitation import Invitation
+    from vsync.cluster.setup.footprint import footprint
+    from vsync.cluster.setup.join import join
+    from vsync.cluster.setup.service import Daemon
 
     invitation = Invitation.parse(_standard_input() if words in ((), ("-",)) else " ".join(words))
     with opened_place(folder) as place, Daemon(place).search_paused():
@@ -128,7 +128,7 @@ def _as_text(raw: bytes) -> str:
 
 def _pasted_lines() -> str:
     """Read until the invitation is complete, because a mail program may have wrapped it."""
-    from vsync.keystore.invitation import Invitation
+    from vsync.cluster.keystore.invitation import Invitation
 
     tell("Paste the invitation (an empty line ends the input):")
     text = ""

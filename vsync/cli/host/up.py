@@ -11,12 +11,12 @@ import click
 from vsync.cli.host.common import listen_option, node_options, opened_place, report_node, tell
 from vsync.cli.options import EXIT_NOT_PRIMARY, daemon_options, manage, print_json, timers_option
 from vsync.client.client import connect
+from vsync.cluster.keystore.autopilot import MOST_EXPECTED, REMOVE_AFTER_MS, VOTERS
+from vsync.cluster.keystore.join_secret import TAKEN_LITERALLY, VARIABLE, read_secret
 from vsync.errors import RequestFailed
 from vsync.helpers.option_types import time_type
 from vsync.helpers.text_table import say
 from vsync.ipc.portability import require_linux
-from vsync.keystore.autopilot import MOST_EXPECTED, REMOVE_AFTER_MS, VOTERS
-from vsync.keystore.join_secret import TAKEN_LITERALLY, VARIABLE, read_secret
 
 _SECRET_FILE = "--secret-file"
 
@@ -58,7 +58,7 @@ class _WithVariables(click.Command):
     """Takes the default of an option from the environment, where a value may have a line end."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        from vsync.keystore.wishes import split_seeds
+        from vsync.cluster.keystore.wishes import split_seeds
 
         defaults: dict[str, Any] = {}
         for option in self.params:
@@ -106,12 +106,12 @@ def up(folder: str | None, foreground: bool, wait: float, as_json: bool, **optio
     require_linux("a node")
     if foreground and (folder is None or as_json):
         raise click.UsageError("--foreground requires --dir, and cannot be combined with --json")
+    from vsync.cluster.keystore.wishes import Wishes, split_seeds
+    from vsync.cluster.seeds.lookup import with_ports
+    from vsync.cluster.setup import readiness
+    from vsync.cluster.setup.service import Daemon, NotReady
+    from vsync.cluster.setup.up import Network, become_daemon, prepare
     from vsync.config.addresses import checked_name
-    from vsync.keystore.wishes import Wishes, split_seeds
-    from vsync.runtime.seeds.lookup import with_ports
-    from vsync.setup import readiness
-    from vsync.setup.service import Daemon, NotReady
-    from vsync.setup.up import Network, become_daemon, prepare
 
     seeds, addresses = with_ports(split_seeds(options["seeds"]), options["addresses"])
     secret = read_secret(options["secret_file"], _SECRET_FILE)

@@ -9,8 +9,8 @@ from dlm.table.messages import TAG, Kind, decode
 from tests.dlm.keeping import FOREVER, KEEP_S, LEASE_S, KeepStage
 from tests.lab.locks.swarm.mutants import MUTANTS
 from tests.mutation import fails_with, named, reverted
+from vsync.cluster.management.own_node import standing_of
 from vsync.core import departure
-from vsync.management.own_node import standing_of
 from vsync.service import Undelivered
 
 

@@ -223,7 +223,7 @@ def test_remote_holders_that_know_no_other_node_wait_for_the_restart():
 
 def test_the_shipped_stop_timeouts_cover_the_longest_stop():
     longest = leave_limit_s(Settings()) + STOP_S
-    unit = (ROOT / "vsync/install/files/vsyncd.service").read_text()
+    unit = (ROOT / "vsync/cluster/install/files/vsyncd.service").read_text()
     manifest = (ROOT / "configs/kubernetes/vsync.yaml").read_text()
     drain = int(re.search(r'drain, --timeout, "(\d+)"', manifest)[1])
     assert longest <= int(re.search(r"TimeoutStopSec=(\d+)", unit)[1])

@@ -22,9 +22,9 @@ from tests.lab.lock_bench.fleet.programs import Programs
 from tests.lab.lock_bench.load.watching import LoadRow
 from tests.lab.lock_bench.lockers import WAIT_S, Holder
 from tests.lab.lock_bench.measuring import Bench
+from vsync.cluster.setup.service import STOP_S
 from vsync.core.saved_state import stamp_and_content
 from vsync.errors import VsyncError
-from vsync.setup.service import STOP_S
 from vsync.testing.local_cluster import LocalCluster
 from vsync.types.settings import Settings
 

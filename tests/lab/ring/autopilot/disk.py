@@ -7,12 +7,12 @@ from copy import deepcopy
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
-from vsync.keystore.autopilot import Identity
-from vsync.keystore.contents import KeyStore
-from vsync.keystore.folder import Folder, StoredNode
-from vsync.management.autopilot.seeker import Pledge
+from vsync.cluster.keystore.autopilot import Identity
+from vsync.cluster.keystore.contents import KeyStore
+from vsync.cluster.keystore.folder import Folder, StoredNode
+from vsync.cluster.management.autopilot.seeker import Pledge
+from vsync.cluster.seeds.disk import Disk
 from vsync.ring.state_record import StateRecord
-from vsync.runtime.seeds.disk import Disk
 from vsync.store.copies import Copy
 from vsync.types.node_list import NodeList
 

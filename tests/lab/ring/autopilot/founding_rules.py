@@ -11,8 +11,8 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from tests.lab.ring.autopilot.disk import SimDisk
-from vsync.keystore.folder import StoredNode
-from vsync.management.autopilot.seeker import Pledge
+from vsync.cluster.keystore.folder import StoredNode
+from vsync.cluster.management.autopilot.seeker import Pledge
 from vsync.testing.violation import Violation
 
 

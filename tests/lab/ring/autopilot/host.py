@@ -1,4 +1,4 @@
-"""A simulated machine. Each of its processes runs the real ``Supervisor`` of ``vsync.runtime.seeds``."""
+"""A simulated machine. Each of its processes runs the real ``Supervisor`` of ``vsync.cluster.seeds``."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ from tests.lab.ring.autopilot.runtime import SimPort, SimRuntime
 from tests.lab.ring.autopilot.tasks import Killed, Process, Wait
 from tests.lab.ring.autopilot.world import World
 from tests.lab.ring.simulator.options import SECOND
+from vsync.cluster.keystore.contents import KeyStore
+from vsync.cluster.keystore.wishes import Wishes
+from vsync.cluster.seeds.runtime import ID_BYTES, HostRuntime
+from vsync.cluster.seeds.supervisor import Supervisor
 from vsync.config.file import Site
 from vsync.errors import NotConnected
-from vsync.keystore.contents import KeyStore
-from vsync.keystore.wishes import Wishes
-from vsync.runtime.seeds.runtime import ID_BYTES, HostRuntime
-from vsync.runtime.seeds.supervisor import Supervisor
 from vsync.testing.violation import Violation
 from vsync.transport.cluster_key import ClusterKey
 

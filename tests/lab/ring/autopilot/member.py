@@ -13,15 +13,15 @@ from tests.lab.ring.autopilot.ring import CLUSTER, Daemon
 from tests.lab.ring.autopilot.runtime import SimRuntime
 from tests.lab.ring.autopilot.tasks import Process, Thread
 from tests.lab.ring.simulator.host import SESSION
+from vsync.cluster.keystore.contents import KeyStore
+from vsync.cluster.keystore.folder import StoredNode
+from vsync.cluster.management.autopilot.rules import has_resigned
+from vsync.cluster.management.changes import PATIENCE_S, Draft
+from vsync.cluster.management.manager import Management
+from vsync.cluster.management.messages import SEEKER_VERBS
+from vsync.cluster.management.own_node import ANSWER_S, OwnNode, Standing, standing_of
 from vsync.errors import RequestFailed
 from vsync.ipc.remote.stored_lists import StoredLists
-from vsync.keystore.contents import KeyStore
-from vsync.keystore.folder import StoredNode
-from vsync.management.autopilot.rules import has_resigned
-from vsync.management.changes import PATIENCE_S, Draft
-from vsync.management.manager import Management
-from vsync.management.messages import SEEKER_VERBS
-from vsync.management.own_node import ANSWER_S, OwnNode, Standing, standing_of
 from vsync.quorum.node_changes import Change
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.config import TransportConfig

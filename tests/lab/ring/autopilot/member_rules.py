@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from tests.lab.ring.autopilot.disk import SimDisk, identities
 from tests.lab.ring.autopilot.vote_rules import VoteRules
-from vsync.keystore.autopilot import Identity
-from vsync.keystore.folder import StoredNode
-from vsync.management.changes import Draft
+from vsync.cluster.keystore.autopilot import Identity
+from vsync.cluster.keystore.folder import StoredNode
+from vsync.cluster.management.changes import Draft
 from vsync.testing.events import Viewed
 from vsync.testing.violation import Violation
 from vsync.transport.cluster_key import ClusterKey

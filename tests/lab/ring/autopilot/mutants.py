@@ -17,13 +17,13 @@ from tests.lab.ring.autopilot.seeds import run_seed
 from tests.lab.ring.mutants import Change, Mutant
 from tests.lab.ring.simulator.options import SECOND
 from tests.lab.ring.tools.mutant_rates import print_rates
-from vsync.keystore.contents import KeyStore
-from vsync.management.autopilot import conflicts, non_voters, rules, seeker, votes
-from vsync.management.autopilot.duties import Duties
-from vsync.management.autopilot.rules import Absences
-from vsync.management.autopilot.seeker import Seeker
-from vsync.runtime.seeds.search import Search
-from vsync.runtime.seeds.supervisor import Supervisor
+from vsync.cluster.keystore.contents import KeyStore
+from vsync.cluster.management.autopilot import conflicts, non_voters, rules, seeker, votes
+from vsync.cluster.management.autopilot.duties import Duties
+from vsync.cluster.management.autopilot.rules import Absences
+from vsync.cluster.management.autopilot.seeker import Seeker
+from vsync.cluster.seeds.search import Search
+from vsync.cluster.seeds.supervisor import Supervisor
 
 _Options = dict[str, Any]
 

@@ -14,10 +14,10 @@ from tests.lab.ring.simulator.host import SESSION, SimNode
 from tests.lab.ring.simulator.options import Options
 from tests.lab.ring.simulator.plugin import Plugin
 from tests.lab.ring.trace import Trace
+from vsync.cluster.keystore.contents import KeyStore
+from vsync.cluster.keystore.folder import StoredNode
 from vsync.core.core import Core
 from vsync.ipc.reply import Signal
-from vsync.keystore.contents import KeyStore
-from vsync.keystore.folder import StoredNode
 from vsync.ring.outputs import Persist, SendOnce, UpdatePeers
 from vsync.testing.events import Viewed
 from vsync.types.views import ClusterConfig, Member

@@ -10,13 +10,13 @@ from tests.lab.ring.autopilot.founding_rules import Witnessed
 from tests.lab.ring.autopilot.member_rules import Entry
 from tests.lab.ring.autopilot.tasks import Process, Thread, Wait
 from tests.lab.ring.simulator.options import SECOND
+from vsync.cluster.keystore.contents import VERSION
+from vsync.cluster.management import messages
+from vsync.cluster.management.autopilot.runtime import Answer, Flow, Runtime
+from vsync.cluster.management.calls import CONNECT_S
+from vsync.cluster.management.messages import SEEKER_VERBS, Request
 from vsync.errors import RequestFailed
 from vsync.ipc.reply import Signal
-from vsync.keystore.contents import VERSION
-from vsync.management import messages
-from vsync.management.autopilot.runtime import Answer, Flow, Runtime
-from vsync.management.calls import CONNECT_S
-from vsync.management.messages import SEEKER_VERBS, Request
 from vsync.transport.cluster_key import ClusterKey
 
 if TYPE_CHECKING:

@@ -21,9 +21,9 @@ from tests.lab.ring.autopilot.world import World
 from tests.lab.ring.simulator.options import SECOND
 from tests.lab.ring.simulator.run import seldom_collected
 from tests.lab.ring.tools.spread import Outcome, add_seed_options, print_outcomes, spread
+from vsync.cluster.management.autopilot import duties
+from vsync.cluster.seeds import supervisor
 from vsync.helpers.option_types import SEED
-from vsync.management.autopilot import duties
-from vsync.runtime.seeds import supervisor
 from vsync.testing.violation import Violation
 
 __all__ = ["Outcome", "Workload", "main", "play", "run_seed"]

@@ -6,9 +6,9 @@ from collections.abc import Collection
 from typing import TYPE_CHECKING
 
 from tests.lab.ring.autopilot.disk import identities
-from vsync.keystore.autopilot import Identity
-from vsync.keystore.contents import KeyStore
-from vsync.management.autopilot.votes import HANDOVER_MS
+from vsync.cluster.keystore.autopilot import Identity
+from vsync.cluster.keystore.contents import KeyStore
+from vsync.cluster.management.autopilot.votes import HANDOVER_MS
 from vsync.testing.events import Viewed
 from vsync.testing.violation import Violation
 from vsync.types.node_list import NodeList

@@ -1,6 +1,6 @@
 """A cluster is adopted while everything breaks. Then its key store changes, and hosts join it or replace others.
 
-This plug-in stands for the threads of ``vsync.management``, and decides by their pure parts: ``admit`` and
+This plug-in stands for the threads of ``vsync.cluster.management``, and decides by their pure parts: ``admit`` and
 ``next_vote``. Any node in a primary view may make a draft. Its members store that at once, but the command comes
 later, so it may meet another view or another command. Keys are not used, and nothing is fetched.
 
@@ -19,11 +19,11 @@ from tests.lab.ring.simulator.cluster import SimCluster
 from tests.lab.ring.simulator.host import SESSION, SimNode
 from tests.lab.ring.simulator.options import Options
 from tests.lab.ring.simulator.plugin import Plugin
+from vsync.cluster.keystore.contents import Invited, KeyStore
+from vsync.cluster.management.admission import admit
+from vsync.cluster.management.changes import Draft
+from vsync.cluster.management.own_node import Standing
 from vsync.errors import RequestFailed
-from vsync.keystore.contents import Invited, KeyStore
-from vsync.management.admission import admit
-from vsync.management.changes import Draft
-from vsync.management.own_node import Standing
 from vsync.quorum.due_votes import next_vote, still_due
 from vsync.quorum.node_changes import Change
 from vsync.services.status import MANAGEMENT_VERBS

@@ -27,7 +27,9 @@ def stop(tmp_path, monkeypatch):
     def run_with(status, *options):
         stopped = []
         monkeypatch.setattr("vsync.client.probe.probe", lambda *args, **options: Probe(status))
-        monkeypatch.setattr("vsync.setup.service.Daemon.stop", lambda daemon: stopped.append(daemon) or True)
+        monkeypatch.setattr(
+            "vsync.cluster.setup.service.Daemon.stop", lambda daemon: stopped.append(daemon) or True
+        )
         return run(["stop", "--json", "--dir", str(tmp_path), *options]), bool(stopped)
 
     return run_with

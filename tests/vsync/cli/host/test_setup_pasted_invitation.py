@@ -6,8 +6,8 @@ import textwrap
 import pytest
 
 from vsync.cli.host.setup import _standard_input
+from vsync.cluster.keystore.invitation import Invitation
 from vsync.errors import ConfigError
-from vsync.keystore.invitation import Invitation
 
 INVITATION = Invitation(bytes(4), bytes(16), bytes(32), ("10.0.0.1:7410",))
 

@@ -12,11 +12,11 @@ from click.testing import CliRunner
 
 from vsync import daemon
 from vsync.cli.commands import cli
+from vsync.cluster.keystore.wishes import Wishes
+from vsync.cluster.seeds.disk import Disk
+from vsync.cluster.setup.faults import of_stopped_node
+from vsync.cluster.setup.place import Place
 from vsync.errors import ConfigError
-from vsync.keystore.wishes import Wishes
-from vsync.runtime.seeds.disk import Disk
-from vsync.setup.faults import of_stopped_node
-from vsync.setup.place import Place
 
 SECRET = secrets.token_hex(32)
 
@@ -30,7 +30,7 @@ def folder():
 @pytest.fixture
 def up(folder, monkeypatch):
     """Return a function that runs the command until it would become the daemon."""
-    monkeypatch.setattr("vsync.setup.up.become_daemon", lambda place: exit(0))
+    monkeypatch.setattr("vsync.cluster.setup.up.become_daemon", lambda place: exit(0))
 
     def run(*options, **variables):
         words = ["up", "--foreground", "--dir", str(folder), *options]
@@ -54,7 +54,7 @@ def test_a_variable_in_quotes_is_refused(up, folder, name, value):
 @pytest.mark.parametrize("quote", "'\"")
 def test_a_directory_in_quotes_founds_no_second_cluster(folder, monkeypatch, quote):
     """It would be a relative path, below which the node's state is not found."""
-    monkeypatch.setattr("vsync.setup.up.become_daemon", lambda place: exit(0))
+    monkeypatch.setattr("vsync.cluster.setup.up.become_daemon", lambda place: exit(0))
     monkeypatch.chdir(folder)
     variables = {"VSYNC_SECRET": SECRET, "VSYNC_SEEDS": "a", "VSYNC_DIR": f"{quote}{folder}/data{quote}"}
     done = CliRunner().invoke(cli, ["up", "--foreground"], env=variables)

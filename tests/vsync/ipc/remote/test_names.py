@@ -16,8 +16,8 @@ import asyncio, socket, sys, threading, time
 from tests.vsync.ipc.remote.ports import Port
 from vsync.ipc import aio, socket_channel
 from vsync.ipc.remote import dial, names
-from vsync.management import calls
-from vsync.setup import survivors
+from vsync.cluster.management import calls
+from vsync.cluster.setup import survivors
 
 dial.CONNECT_S = calls.CONNECT_S = survivors.ANSWER_S = 1000
 assert [ip for *_, (ip, *_) in socket.getaddrinfo("node", 1, type=socket.SOCK_STREAM)] == ["::1", "127.0.0.1"]

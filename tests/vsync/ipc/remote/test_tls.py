@@ -11,9 +11,9 @@ import pytest
 
 from tests.vsync.hand_saved import FORMS, save_again
 from vsync import ClusterKey, NotConnected
+from vsync.cluster.management.certificates import caller_context, port_context
 from vsync.ipc.remote.key_list import read_key_list
 from vsync.ipc.remote.tls import client_context
-from vsync.management.certificates import caller_context, port_context
 from vsync.transport.key_change import Keys
 
 

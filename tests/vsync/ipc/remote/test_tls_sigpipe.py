@@ -12,14 +12,14 @@ from tests.vsync.ipc.remote.ports import LONG_S, Port, step
 from tests.vsync.ipc.sigpipe import no_sigpipe, refuse_writes
 from tests.vsync.key_stores import KEY
 from vsync import NotConnected, RequestFailed
+from vsync.cluster.management import calls, messages
+from vsync.cluster.management.certificates import caller_context, port_context
+from vsync.cluster.management.port import _Listener
 from vsync.ipc.remote import dial
 from vsync.ipc.remote.shared_tls import SharedTls
 from vsync.ipc.remote.tls import client_context
 from vsync.ipc.remote.tunnel import Tunnel
 from vsync.ipc.server import Server
-from vsync.management import calls, messages
-from vsync.management.certificates import caller_context, port_context
-from vsync.management.port import _Listener
 from vsync.transport.key_change import Keys
 
 DAMAGED_RECORD = b"\x17\x03\x03\x00\x20" + bytes(32)

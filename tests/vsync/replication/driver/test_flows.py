@@ -13,8 +13,8 @@ import pytest
 
 import vsync
 from tests.mutation import fails_with, reverted
+from tests.vsync.cluster.seeds.loopback import new_address
 from tests.vsync.memory_nodes import WAIT, Nodes
-from tests.vsync.runtime.seeds.loopback import new_address
 from tests.waiting import until
 from vsync import AsyncReplicatedDict, ReplicatedDict
 from vsync.client.membership import Membership

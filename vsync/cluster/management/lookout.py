@@ -1,0 +1,93 @@
+"""Watches the join ports of the other nodes, so that ``vsync check`` knows of a fault before a command meets it."""
+
+from __future__ import annotations
+
+import random
+import threading
+import time
+
+from vsync.cluster.management.calls import PAUSE_PER_CALL_S
+from vsync.cluster.management.local_store import LocalStore
+from vsync.cluster.management.members import Members
+from vsync.cluster.management.own_node import OwnNode
+from vsync.cluster.management.sightings import sight_all
+from vsync.errors import NotConnected, RequestFailed
+from vsync.ipc.reply import run_blocking
+from vsync.types.node_list import Peer
+from vsync.types.status.node import JoinPortRow, Sighting
+
+CALM_S = 10.0  #: between two probes of a member whose port works, on average
+ALERT_S = 3.0  #: between two rounds while a node is absent or has a fault
+CONFIRM_S = 1.0  #: after a new view, and after a round that has seen something new
+
+
+class Lookout:
+    """Has a thread. It reports only what two rounds in one view have seen, because a node may just be starting.
+
+    Each probe is a TLS handshake. If all nodes probed each other after a view change, they would take CPU time
+    from the ring just when it is busiest. So a member whose port works is probed on its own random schedule.
+    """
+
+    def __init__(self, node: OwnNode, members: Members, local: LocalStore) -> None:
+        self._node, self._members, self._local = node, members, local
+        self._last_round: set[tuple[str, int, Sighting]] = set()  # own view, node, what was seen
+        self._confirmed: set[tuple[str, int, Sighting]] = set()
+        self._due: dict[Peer, float] = {}  # the members whose ports work, and when to probe each one again
+        self._rest_until = 0.0  # not even a new view starts a round before this time
+        self._woken, self._closed = threading.Event(), threading.Event()
+
+    def rows(self, view: str) -> list[JoinPortRow]:
+        """Return what was seen during this view. Any thread may ask."""
+        return [{"node": node, "seen": seen} for during, node, seen in sorted(self._confirmed) if during == view]
+
+    def start(self) -> None:
+        threading.Thread(target=self._run, name="vsync-lookout", daemon=True).start()
+
+    def wake(self) -> None:
+        """There is a new view."""
+        self._woken.set()
+
+    def close(self) -> None:
+        self._closed.set()
+        self._woken.set()
+
+    def _run(self) -> None:
+        while not self._closed.wait(CONFIRM_S):
+            self._woken.clear()
+            try:
+                self._woken.wait(self._look() - CONFIRM_S)
+                self._closed.wait(self._rest_until - time.monotonic())
+            except NotConnected:
+                return
+            except RequestFailed:
+                continue  # the ring's thread is busy
+
+    def _look(self) -> float:
+        """Make one round, and return the seconds until the next."""
+        standing, stored = self._node.standing(), self._local.stored
+        if stored is None:
+            return CONFIRM_S
+        now, members = time.monotonic(), standing.members
+        self._due = {peer: due for peer, due in self._due.items() if peer in members and now < due}
+        known = (*standing.node_list.peers, *standing.added_since)  # ``vsync check`` waits for all of them
+        seen = sight_all([peer for peer in known if peer not in self._due], stored)
+        for peer in members:
+            if peer in self._due:
+                seen[peer] = "same"
+            elif seen.get(peer) == "same":
+                self._due[peer] = now + CALM_S * random.uniform(0.7, 1.3)
+        running_apart = [peer for peer in standing.absent if seen.get(peer) == "same"]
+        calls = 2 * len(running_apart)  # each of them is probed, and then asked
+        self._rest_until = time.monotonic() + PAUSE_PER_CALL_S * calls - CONFIRM_S
+        for peer, answer in run_blocking(self._members.ask(running_apart, "standing")).items():
+            if isinstance(answer, RequestFailed):
+                continue
+            if answer["node"] != peer.node:  # all nodes show the same certificate, even this one
+                seen[peer] = "other_node"
+            elif answer["primary"]:
+                seen[peer] = "primary"
+        this_round = {(standing.view, peer.node, sighting) for peer, sighting in seen.items()}
+        self._confirmed, self._last_round = this_round & self._last_round, this_round
+        if not standing.absent and all(sighting == "same" for sighting in seen.values()):
+            return min(self._due.values(), default=now + CALM_S) - time.monotonic()
+        return ALERT_S if self._confirmed == this_round else CONFIRM_S
