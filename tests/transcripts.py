@@ -2,7 +2,7 @@
 
 import re
 
-from vsync.health import Level
+from vsync.monitoring.health import Level
 
 #: What differs from run to run: times, process ids, numbers of open files.
 VARIES = re.compile(r"[\d.]+ ?(?:ms|s|min)\b|(?<=process )\d+|(?<=pid )\d+|(?<=-CONT )\d+|\d+(?= of \d+ are open)")

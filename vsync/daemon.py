@@ -48,11 +48,11 @@ from vsync.config.file import (
     load_site,
     with_paths,
 )
-from vsync.config_check import is_waiting, print_check, print_waiting_check
 from vsync.errors import ConfigError, VsyncError
 from vsync.helpers.logs import configure, get_logger, print_error
 from vsync.helpers.text import one_line
 from vsync.ipc.portability import require_gil, require_linux
+from vsync.runtime.config_check import is_waiting, print_check, print_waiting_check
 from vsync.runtime.process_setup import set_up_process
 from vsync.runtime.reload import reload, reload_log_settings
 from vsync.runtime.state_directory import record_of

@@ -13,7 +13,7 @@ from dlm.cli.run import job, locked_command
 from docs.tools.text import markdown
 from vsync.cli.options import EXIT_ERROR, EXIT_NOT_PRIMARY, EXIT_UNREACHABLE
 from vsync.cluster.install.commands import Command, Option, all_commands
-from vsync.health.finding import Level
+from vsync.monitoring.health.finding import Level
 
 CODE = re.compile(r'"([^"]+)"|(?<!\S)(--?[a-zA-Z][\w-]*|\$\w+)')  #: a quoted command, an option or a variable
 COMMON = """\

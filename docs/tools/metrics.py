@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import Any
 
 from docs.tools.text import markdown
-from vsync.metrics import collector, jobs, locks, node
-from vsync.metrics.metric import Metric
+from vsync.monitoring.metrics import collector, jobs, locks, node
+from vsync.monitoring.metrics.metric import Metric
 
 RULES = Path(__file__).parents[2] / "configs/monitoring/alerts.yml"
 _LABEL = r"\{\{ \$(?:labels\.)?(\w+).*?\}\}"

@@ -10,7 +10,7 @@ from tests.corosync.fake_libraries import NODEDOWN
 from tests.corosync.settings import NODES
 from tests.waiting import until
 from vsync.core.core import Core
-from vsync.health import findings
+from vsync.monitoring.health import findings
 
 pytestmark = pytest.mark.long
 

@@ -12,7 +12,7 @@ from tests.lab.locks.storm.faults import COROSYNC_FAULTS
 from tests.lab.locks.storm.run import Plan
 from tests.lab.ring.corosync_cluster import CorosyncCluster, missing
 from tests.live.arena import Arena
-from vsync.health import Level, findings
+from vsync.monitoring.health import Level, findings
 
 MISSING = missing()
 pytestmark = [

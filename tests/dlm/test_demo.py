@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from dlm.demo import Turn, check_turns
-from vsync.demo import ActFailed
+from vsync.cli.demo import ActFailed
 
 
 def test_turns_one_after_the_other_are_fine() -> None:

@@ -11,7 +11,7 @@ import vsync
 from tests.lab.ring.network_namespaces import NetnsCluster, missing
 from tests.live.helpers import status, view_ids
 from tests.waiting import until
-from vsync.health import findings
+from vsync.monitoring.health import findings
 from vsync.transport.config import TRANSPORTS
 
 MISSING = missing() or ("" if shutil.which("nft") else "nft is not installed")

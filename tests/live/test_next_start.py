@@ -10,7 +10,7 @@ import dlm
 import vsync
 from tests.timers import LiveCluster
 from tests.waiting import until
-from vsync.health import findings
+from vsync.monitoring.health import findings
 from vsync.transport.cluster_key import create_key_file
 
 pytestmark = [pytest.mark.live, pytest.mark.long]

@@ -10,8 +10,8 @@ import time
 
 import dlm
 from tests.machines.rig import are_together, at_once, eventually
-from vsync import health
-from vsync.health.steps import ANY_MEMBER
+from vsync.monitoring import health
+from vsync.monitoring.health.steps import ANY_MEMBER
 
 PATIENCE_S = 60
 #: Findings about the last minutes, which no remedy ends. A busy machine causes them, too.

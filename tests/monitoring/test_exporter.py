@@ -22,8 +22,8 @@ from tests.timers import LiveCluster
 from vsync import cli
 from vsync.client.probe import Probe, Trouble
 from vsync.client.readiness import why_not_live, why_not_ready
-from vsync.metrics import reader
-from vsync.metrics.server import MAX_CONNECTIONS
+from vsync.monitoring.metrics import reader
+from vsync.monitoring.metrics.server import MAX_CONNECTIONS
 from vsync.service import Service
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
@@ -91,7 +91,7 @@ def test_many_scrapes_are_one_request_to_the_daemon(cluster, port, monkeypatch):
 
 
 def test_silent_connections_keep_no_probe_out(port, monkeypatch):
-    monkeypatch.setattr("vsync.metrics.server._Handler.timeout", None)
+    monkeypatch.setattr("vsync.monitoring.metrics.server._Handler.timeout", None)
     with contextlib.ExitStack() as stack:
         silent = [
             stack.enter_context(socket.create_connection(("127.0.0.1", port), 30)) for _ in range(MAX_CONNECTIONS)
@@ -177,7 +177,7 @@ def test_the_command_listens_on_loopback_and_needs_no_daemon(tmp_path):
 def test_no_other_command_loads_the_exporter():
     program = "import sys, vsync.cli, vsync.daemon, dlm.cli; print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-c", program], text=True).split()
-    assert not {"prometheus_client", "vsync.metrics"} & set(loaded)
+    assert not {"prometheus_client", "vsync.monitoring.metrics"} & set(loaded)
 
 
 @pytest.mark.parametrize(

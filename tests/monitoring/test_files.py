@@ -10,8 +10,8 @@ import pytest
 from dlm.node.requests.wait_reasons import FOR
 from dlm.replication.replica import State
 from tests.monitoring.stage import CONFIGS, ROOT, RULES, promtool
-from vsync.health import CHECKS
-from vsync.metrics import collector, jobs, locks, node
+from vsync.monitoring.health import CHECKS
+from vsync.monitoring.metrics import collector, jobs, locks, node
 
 METRICS = (*collector.DAEMON, *collector.CHECK, *node.NODE, *locks.LOCKS, *jobs.JOBS)
 PAGE = (ROOT / "docs/monitoring.md").read_text()

@@ -20,9 +20,9 @@ from tests.lab.ring_bench.failover.cables import RelayCables
 from tests.monitoring.stage import CONFIGS, Prometheus, becomes, exporter, get, promtool, samples, tool
 from tests.timers import LiveCluster
 from vsync import cli
-from vsync.metrics import reader
-from vsync.metrics.locks import LOCKS
-from vsync.metrics.node import NODE
+from vsync.monitoring.metrics import reader
+from vsync.monitoring.metrics.locks import LOCKS
+from vsync.monitoring.metrics.node import NODE
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 OK = (200, "ok\n")

@@ -16,8 +16,8 @@ from tests.timers import LiveCluster
 from tests.waiting import until
 from vsync import cli
 from vsync.core.flight_recorder import CHECKPOINT, NOTE, Recording
-from vsync.report import collect, host, timelines
-from vsync.report.redaction import Redaction, to_json
+from vsync.monitoring.report import collect, host, timelines
+from vsync.monitoring.report.redaction import Redaction, to_json
 from vsync.testing.replay import Divergence
 
 AGENT = """

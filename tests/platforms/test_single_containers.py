@@ -39,7 +39,10 @@ def test_the_user_is_that_of_the_manifests(rig):
 
 
 def test_every_module_imports(rig):
-    assert "vsync.metrics.server" in in_container(rig, "python3", "-c", IMPORT_EVERY_MODULE, *PACKAGES).split()
+    assert (
+        "vsync.monitoring.metrics.server"
+        in in_container(rig, "python3", "-c", IMPORT_EVERY_MODULE, *PACKAGES).split()
+    )
 
 
 def test_the_bytecode_is_complete_and_valid(rig):

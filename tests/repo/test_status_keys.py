@@ -9,7 +9,7 @@ from typing import is_typeddict
 
 import pytest
 
-from vsync.health.finding import Details
+from vsync.monitoring.health.finding import Details
 from vsync.types.status import locks, node, rows, states, stores
 
 ROOT = Path(__file__).parents[2] / "vsync"

@@ -1,4 +1,4 @@
-"""Made-up statuses for the tests of ``vsync.health``."""
+"""Made-up statuses for the tests of ``vsync.monitoring.health``."""
 
 S = 1_000_000
 NODES = dict(enumerate("abcdefg", 1))

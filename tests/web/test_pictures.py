@@ -6,10 +6,10 @@ import random
 from collections import Counter
 from itertools import pairwise
 
-from vsync.web.locks import Query
-from vsync.web.one_lock import LockAddress
-from vsync.web.shared_answers import SEARCH_US, SharedAnswers
-from vsync.web.wait_graph import MAX_BOXES, wait_graph
+from vsync.monitoring.web.locks import Query
+from vsync.monitoring.web.one_lock import LockAddress
+from vsync.monitoring.web.shared_answers import SEARCH_US, SharedAnswers
+from vsync.monitoring.web.wait_graph import MAX_BOXES, wait_graph
 
 
 def wait(program, name, *blockers, how="holds"):

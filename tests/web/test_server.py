@@ -15,9 +15,9 @@ from tests.live.strangers import as_nobody
 from tests.waiting import until
 from tests.web.scene import ODD_SHOWN, Programs, get, web
 from vsync import cli
-from vsync.web.locks import Query
-from vsync.web.monitor import Monitor
-from vsync.web.server import MAX_CONNECTIONS
+from vsync.monitoring.web.locks import Query
+from vsync.monitoring.web.monitor import Monitor
+from vsync.monitoring.web.server import MAX_CONNECTIONS
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
@@ -77,8 +77,8 @@ def test_another_user_sees_what_the_daemon_shows_that_user(cluster):
 
 @pytest.mark.parametrize(("names", "spaces"), [(1, 32), (7, 1)])
 def test_pages_have_each_name_once(cluster, monkeypatch, names, spaces):
-    monkeypatch.setattr("vsync.web.locks.PAGE_NAMES", names)
-    monkeypatch.setattr("vsync.web.locks.PAGE_SPACES", spaces)
+    monkeypatch.setattr("vsync.monitoring.web.locks.PAGE_NAMES", names)
+    monkeypatch.setattr("vsync.monitoring.web.locks.PAGE_SPACES", spaces)
     found, after = [], ""
     with contextlib.closing(Monitor(cluster["a"].url, "test")) as monitor:
         until(lambda: not monitor.snapshot()["gone"])
@@ -105,7 +105,7 @@ def test_it_only_gives_its_own_files(address):
 
 
 def test_slow_clients_keep_no_viewer_out(address, monkeypatch):
-    monkeypatch.setattr("vsync.web.server._Handler.timeout", None)
+    monkeypatch.setattr("vsync.monitoring.web.server._Handler.timeout", None)
     where = urlsplit(address).hostname, urlsplit(address).port
     with contextlib.ExitStack() as stack:
         slow = [stack.enter_context(socket.create_connection(where, 30)) for _ in range(MAX_CONNECTIONS)]

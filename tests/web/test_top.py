@@ -17,8 +17,8 @@ import pytest
 from tests.waiting import until
 from tests.web.scene import ODD_SHOWN, VSYNC, Programs
 from vsync import cli
-from vsync.web.frame import PARTS, Scroll, frame
-from vsync.web.monitor import Monitor
+from vsync.monitoring.web.frame import PARTS, Scroll, frame
+from vsync.monitoring.web.monitor import Monitor
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
@@ -27,7 +27,7 @@ HOME, OWN_SCREEN, SHELL_SCREEN = "\x1b[H", "\x1b[?1049h", "\x1b[?1049l"
 WITH_ONE_SNAPSHOT = """
 import json, pathlib, sys
 from vsync import cli
-from vsync.web.monitor import Monitor
+from vsync.monitoring.web.monitor import Monitor
 Monitor.snapshot = lambda self: json.loads(pathlib.Path(sys.argv[1]).read_text())
 sys.exit(cli.run(sys.argv[2:]))
 """

@@ -37,7 +37,7 @@ def main() -> NoReturn:
 
 def command_lines() -> dict[str, object]:
     """Return the parsers, for man pages and shell completion."""
-    from vsync.demo import command_line
+    from vsync.cli.demo import command_line
 
     return {"vsync": cli, "vsync demo": command_line()}
 

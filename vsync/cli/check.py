@@ -14,14 +14,23 @@ import click
 from vsync.cli.options import daemon_options, print_json
 from vsync.client.probe import probe
 from vsync.errors import VsyncError
-from vsync.health import Finding, Level, findings, level, longest_wait, replicas, short_stalls, unreachable
-from vsync.health.finding import Diagnosis, is_primary
-from vsync.health.network import closed_direct_paths
-from vsync.health.remedies import with_remedy
-from vsync.health.steps import Site, Step, alternatives
 from vsync.helpers.option_types import time_type
 from vsync.helpers.text import one_line
 from vsync.ipc.socket_channel import connect
+from vsync.monitoring.health import (
+    Finding,
+    Level,
+    findings,
+    level,
+    longest_wait,
+    replicas,
+    short_stalls,
+    unreachable,
+)
+from vsync.monitoring.health.finding import Diagnosis, is_primary
+from vsync.monitoring.health.network import closed_direct_paths
+from vsync.monitoring.health.remedies import with_remedy
+from vsync.monitoring.health.steps import Site, Step, alternatives
 from vsync.replication.driver.report import survey
 from vsync.types.status.node import Status
 

@@ -222,8 +222,8 @@ def bootstrap(url: str | None, as_json: bool, override: bool, yes: bool) -> int:
 def _warn_of_running_nodes(url: str | None) -> None:
     """The operator may know better, so this does not refuse the override."""
     from vsync.client.probe import probe
-    from vsync.health.finding import is_primary
-    from vsync.health.signs_of_life import signs_of_life
+    from vsync.monitoring.health.finding import is_primary
+    from vsync.monitoring.health.signs_of_life import signs_of_life
 
     status = probe(url, patience=2).status
     if status is not None and not is_primary(status) and (signs := signs_of_life(status)):
@@ -272,7 +272,7 @@ def keygen(output: str, show: str | None, as_json: bool) -> int:
 @click.argument("arguments", nargs=-1, type=click.UNPROCESSED)
 def demo(arguments: tuple[str, ...]) -> int:
     """Run a three-node cluster on this machine, and kill one node to show failover."""
-    from vsync.demo import main
+    from vsync.cli.demo import main
 
     return main(list(arguments))
 

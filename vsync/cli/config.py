@@ -13,10 +13,10 @@ import click
 from vsync.cli.options import EXIT_ERROR, daemon_options, print_json, timers_option
 from vsync.client.client import connect
 from vsync.errors import VsyncError
-from vsync.health.declared import short_wait
 from vsync.helpers.option_types import MAX_COUNT, duration
 from vsync.helpers.text import setting
 from vsync.helpers.text_table import say, show
+from vsync.monitoring.health.declared import short_wait
 from vsync.types.presets import Preset
 from vsync.types.settings import Settings
 from vsync.types.status.node import Status

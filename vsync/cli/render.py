@@ -7,12 +7,12 @@ from typing import TYPE_CHECKING, Any, cast
 
 from vsync.cli import render_facts
 from vsync.cli.render_facts import matrix
-from vsync.health import finding, stores
-from vsync.health.network import reached_by_tcp_only
-from vsync.health.remedies import with_remedy
-from vsync.health.steps import Site
 from vsync.helpers.text import as_word, duration, setting
 from vsync.helpers.text_table import say, show
+from vsync.monitoring.health import finding, stores
+from vsync.monitoring.health.network import reached_by_tcp_only
+from vsync.monitoring.health.remedies import with_remedy
+from vsync.monitoring.health.steps import Site
 from vsync.types.status.node import Status
 from vsync.types.status.replicas import ReplicaRow
 

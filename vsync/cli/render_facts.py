@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, cast
 
-from vsync.health import finding, sick_hosts
-from vsync.health.versions import pending_upgrade
 from vsync.helpers.text import duration, one_line
 from vsync.helpers.text_table import show
+from vsync.monitoring.health import finding, sick_hosts
+from vsync.monitoring.health.versions import pending_upgrade
 from vsync.types.status.node import Status
 
 Row = Mapping[str, Any]

@@ -61,7 +61,7 @@ def report(
     from vsync.cli.check import check
     from vsync.cli.status import status
     from vsync.config.file import DEFAULT_CONFIG
-    from vsync.report.collect import Report, Sources
+    from vsync.monitoring.report.collect import Report, Sources
 
     name = f"vsync-report-{os.uname().nodename}-{datetime.now(UTC):%Y%m%dT%H%M%SZ}"
     path = output or f"{name}.tar.gz"

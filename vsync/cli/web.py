@@ -43,9 +43,9 @@ def web(url: str | None, listen: str, public: bool, hosts: tuple[str, ...]) -> i
     The command prints the URL of the page, which ends in a secret. Anyone who knows the URL can see everything that
     you have permission to see. To use the same secret on every start, set $VSYNC_WEB_SECRET.
     """
-    from vsync.web.monitor import Monitor
-    from vsync.web.server import PageServer
-    from vsync.web.shared_answers import SharedAnswers
+    from vsync.monitoring.web.monitor import Monitor
+    from vsync.monitoring.web.server import PageServer
+    from vsync.monitoring.web.shared_answers import SharedAnswers
 
     host, port = listen_address(listen)
     secret, monitor = "" if public else _secret(), Monitor(url, "vsync web", public)
@@ -96,8 +96,8 @@ def top(url: str | None, once: bool, interval: float) -> int:
     Press f, w, n or v to show only one of these sections, a to show all of them, and q to quit. Scroll with the
     arrow keys, j, k, PgUp, PgDn, Home and End.
     """
-    from vsync.web import screen
-    from vsync.web.monitor import Monitor
+    from vsync.monitoring.web import screen
+    from vsync.monitoring.web.monitor import Monitor
 
     with contextlib.closing(Monitor(url, "vsync top")) as monitor:
         if not once and screen.is_interactive():

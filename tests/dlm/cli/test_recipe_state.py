@@ -10,8 +10,8 @@ import pytest
 import dlm
 from dlm.cli import main
 from tests.waiting import until
-from vsync.health import longest_wait
-from vsync.metrics.locks import LOCKS
+from vsync.monitoring.health import longest_wait
+from vsync.monitoring.metrics.locks import LOCKS
 
 
 @pytest.fixture

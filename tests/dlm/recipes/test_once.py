@@ -15,8 +15,8 @@ from dlm.table.grants.pins import Purpose
 from dlm.testing.clusters import MemoryCluster
 from dlm.types.periods import Periods, decode_record
 from tests.in_loop import in_loop
+from vsync.monitoring.web import one_lock
 from vsync.types.status.recipes import pinned_for
-from vsync.web import one_lock
 
 HOUR, DAY = 3600, 86_400
 NOON = datetime(2030, 1, 1, 12, tzinfo=UTC).timestamp()

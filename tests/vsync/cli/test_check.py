@@ -16,7 +16,7 @@ from vsync.cli import run
 def check(tmp_path, capsys, monkeypatch):
     """Runs the command for text and for JSON. Returns the exit code and the text."""
     monkeypatch.setenv("VSYNC_URL", str(tmp_path / "s"))
-    monkeypatch.setattr("vsync.health.hosts.LATELY_US", 0)  # a busy machine causes pauses
+    monkeypatch.setattr("vsync.monitoring.health.hosts.LATELY_US", 0)  # a busy machine causes pauses
 
     def both(*words):
         capsys.readouterr()

@@ -11,7 +11,8 @@ import dlm.cli
 import vsync.cli
 from dlm.cli.commands import program
 from dlm.cli.run import command_line
-from vsync import daemon, demo
+from vsync import daemon
+from vsync.cli import demo
 from vsync.cli.config import _pair
 from vsync.cluster.install.commands import all_commands
 from vsync.helpers.habits import url_option, with_habits

@@ -10,7 +10,7 @@ import vsync
 from tests.live.strangers import as_nobody
 from tests.timers import LiveCluster
 from tests.waiting import until
-from vsync import health
+from vsync.monitoring import health
 
 pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.skipif(os.geteuid() != 0, reason="needs root")]
 

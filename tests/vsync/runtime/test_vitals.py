@@ -2,7 +2,7 @@
 
 from tests.vsync.scenarios.sick_nodes import flap, running, sick, until_primary
 from tests.vsync.some_statuses import cluster as made_up
-from vsync.health import findings
+from vsync.monitoring.health import findings
 from vsync.runtime.overview import Overview
 from vsync.runtime.vitals import Vitals
 from vsync.transport.facts import FactExchange, encode_facts

@@ -47,7 +47,7 @@ def backup(file: str, folder: str | None, url: str | None, as_json: bool) -> int
     """
     from vsync.cluster.keystore.backup import MAX_MIB, Backup
     from vsync.cluster.setup.place import Place, writing
-    from vsync.health.stores import STORE, outdated
+    from vsync.monitoring.health.stores import STORE, outdated
 
     with connect(url if folder is None else Place.of(folder).configured().socket, "vsync") as client:
         reply = manage(client, "backup")

@@ -108,8 +108,8 @@ def stop(folder: str | None, force: bool, as_json: bool) -> int:
 def _members_that_need_this_node(place: Place) -> list[str]:
     """Return the other members if they lose the quorum when this node stops."""
     from vsync.client.probe import probe
-    from vsync.health.finding import is_primary
-    from vsync.health.margin import needed_members
+    from vsync.monitoring.health.finding import is_primary
+    from vsync.monitoring.health.margin import needed_members
 
     try:
         status = probe(place.socket, timeout=STATUS_S).status

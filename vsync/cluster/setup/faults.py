@@ -17,10 +17,10 @@ from vsync.cluster.setup.survey import Host, survey
 from vsync.config.addresses import is_local, port_in_use
 from vsync.config.file import Settings, load
 from vsync.config.plugins import load_services
-from vsync.config_check import start_obstacles
 from vsync.errors import ConfigError, StateDirectoryError
-from vsync.health.finding import Details, Diagnosis, critical, warning
-from vsync.health.steps import Site
+from vsync.monitoring.health.finding import Details, Diagnosis, critical, warning
+from vsync.monitoring.health.steps import Site
+from vsync.runtime.config_check import start_obstacles
 from vsync.runtime.gauges import free_space
 from vsync.runtime.state_directory import StateReader
 from vsync.types.status.node import Status

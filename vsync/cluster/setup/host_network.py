@@ -16,7 +16,7 @@ from typing import Any
 
 from vsync.cluster.setup.arp import claimants
 from vsync.errors import ConfigError
-from vsync.health.finding import Diagnosis, Level, fresh_facts, is_primary, warning
+from vsync.monitoring.health.finding import Diagnosis, Level, fresh_facts, is_primary, warning
 from vsync.types.node_list import parse_address
 from vsync.types.status.node import NodeRow, Status
 

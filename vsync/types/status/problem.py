@@ -1,7 +1,7 @@
 """A problem that a daemon reports: a stable code for programs, and the cause in words.
 
 The log and ``vsync status`` add a short hint, which depends on the code and on the kind of cluster. ``vsync check``
-gives the exact steps (``vsync.health.remedies``).
+gives the exact steps (``vsync.monitoring.health.remedies``).
 """
 
 from __future__ import annotations

@@ -13,7 +13,7 @@ from dlm.node.operators.restart_size import SAVE_AND_LOAD
 from dlm.table.names.sorted_keys import SortedKeys
 from tests.dlm.bus import Bus
 from tests.dlm.caching import done, idle
-from vsync.health import services
+from vsync.monitoring.health import services
 from vsync.service import Credentials
 from vsync.types.timing import Timing
 

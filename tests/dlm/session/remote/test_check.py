@@ -7,8 +7,8 @@ import pytest
 from tests.lab.ring.remote_access import RemoteAccess
 from tests.timers import LiveCluster
 from tests.waiting import until
-from vsync.health import remote
 from vsync.ipc.remote.key_changes import revoke_key
+from vsync.monitoring.health import remote
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 

@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from tests.waiting import until
-from vsync.health import services
+from vsync.monitoring.health import services
 
 pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing]
 

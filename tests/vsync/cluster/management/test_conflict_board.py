@@ -2,7 +2,7 @@
 
 from tests.vsync.some_statuses import cluster, key_store
 from vsync.cluster.management import conflict_board
-from vsync.health import Level, findings
+from vsync.monitoring.health import Level, findings
 
 
 def test_a_conflict_is_critical_is_logged_once_and_expires(caplog, monkeypatch):

@@ -14,7 +14,7 @@ from tests.vsync.key_stores import KEY
 from tests.waiting import until
 from vsync.cli import run
 from vsync.cluster.keystore.wishes import Wishes
-from vsync.health import Level, findings
+from vsync.monitoring.health import Level, findings
 
 pytestmark = pytest.mark.live
 

@@ -7,7 +7,7 @@ import pytest
 from tests.vsync.cluster.seeds.loopback import new_address, seeded, votes
 from tests.waiting import until
 from vsync.cluster.seeds import lookup, search, supervisor
-from vsync.health import Level, findings
+from vsync.monitoring.health import Level, findings
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 

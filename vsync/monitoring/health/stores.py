@@ -1,0 +1,115 @@
+"""Checks of the copies of the facts and of the states. ``services`` reports disks that hold up the facts."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from vsync.helpers.text import duration
+from vsync.monitoring.health.finding import Diagnosis, critical, is_primary, names, warning
+from vsync.types.status.locks import ServiceFinding
+from vsync.types.status.node import Status
+from vsync.types.status.states import LOSSES
+from vsync.types.status.stores import STALLED_US, StoreStatus
+
+STORE = "facts"
+FACTS = "job records, counters and lockspaces"
+STATES = "replicated states"
+FETCHING_US = 5_000_000  #: For this time after a view change, a new disk normally lacks its copy.
+_CONTENTS = {STORE: FACTS, "states": STATES}
+
+
+def facts_of(status: Status) -> StoreStatus | None:
+    """Return the store of the lock table's facts. A daemon of 0.6.0 has none, nor has a node without locks."""
+    return status.get("stores", {}).get(STORE)
+
+
+def outdated(status: Status) -> list[ServiceFinding]:
+    """Return the lock manager's finding about a loss that nobody has accepted, if there is one."""
+    rows = status["services"].get("dlm", {}).get("findings", ())
+    return [row for row in rows if row.get("code") == "facts_outdated"]
+
+
+def check(status: Status) -> Iterator[Diagnosis]:
+    """Return the diagnoses. The stores share a disk, so a fault that both have is reported once."""
+    stores, found = status.get("stores", {}), dict[str, Diagnosis]()
+    for name in _CONTENTS:
+        for each in _copies(status, name, stores[name]) if name in stores else ():
+            found.setdefault(each.code, each)
+    yield from found.values()
+    if not is_primary(status):
+        return
+    if (facts := facts_of(status)) and facts["without_disks"]:
+        nodes = names(status, facts["without_disks"])
+        cause = f"job records, counters and {STATES} are refused, because there is no state_dir on {nodes}"
+        yield warning("configuration", "no_state_dir", cause, nodes)
+    if "states" in stores:
+        yield from state_troubles(status)
+
+
+def _copies(status: Status, name: str, store: StoreStatus) -> Iterator[Diagnosis]:
+    me, content = status["node"]["name"], _CONTENTS[name]
+    states = status["services"].get("states") if name == "states" else None
+    if store["problem"] not in ("", states and states["shortage"]):
+        yield warning(
+            "disk", "copy_not_written", f"{me} cannot write its copy of {content}: {store['problem']}", me
+        )
+    elif store["writing_us"] >= STALLED_US:
+        cause = f"{me} has been writing its copy of {content} for {duration(store['writing_us'])}"
+        yield warning("disk", "copy_not_written", f"{cause}, so its disk is slow or hangs", me)
+    if not is_primary(status):
+        return
+    if store["waits_for_copies"]:
+        cause = f"no locks are granted: the lock table was lost, and too few members have a copy of its {FACTS}"
+        cause = f"{STATES} are unavailable, because too few members have a copy of them" if states else cause
+        absent = [row["name"] for row in status["nodes"] if row["votes"] and not row["member"]]
+        yield critical("quorum", "waits_for_copies", cause, *absent)
+    elif (status["since_us"] or 0) < FETCHING_US:
+        return
+    elif states and states["missing_blocks"]:
+        cause = f"the copy of {STATES} on {me} is incomplete; blocks to fetch: {states['missing_blocks']}"
+        yield warning("disk", "copy_incomplete", cause, me)
+    elif not store["has_copy"]:
+        yield warning("disk", "no_copy", f"the disk of {me} has no copy of {content} yet", me)
+
+
+def state_troubles(status: Status) -> Iterator[Diagnosis]:
+    """Return why states are refused in a primary view, or soon may be. Unused, they need no room and no speed."""
+    states, store, me = status["services"]["states"], status["stores"]["states"], status["node"]["name"]
+    if states["doubt"]:
+        cause = f"{STATES} may be old or missing, because {LOSSES.get(states['doubt'], states['doubt'])}"
+        yield warning("disk", "states_outdated", f"{cause}; they are refused until you have checked them")
+    elif states["lost"]:
+        yield warning("disk", "states_lost", f"{STATES} that may lack writes, and are refused: {states['lost']}")
+    if not states["count"]:
+        return
+    if states["full_disks"]:
+        yield critical("disk", "states_no_space", f"writes to {STATES} are refused by {states['full_disks']}")
+    elif store["waited_us"] >= STALLED_US and store["lagging"]:
+        nodes = names(status, store["lagging"])
+        cause = f"{STATES} have been waiting for the disks of {nodes} for {duration(store['waited_us'])}"
+        yield critical("disk", "states_stalled", cause, nodes)
+    elif states["shortage"]:
+        yield warning("disk", "disk_low", f"{me} has little room for {STATES}: {states['shortage']}", me)
+
+
+def why_not_durable(status: Status, store: StoreStatus) -> str:
+    """Return why a crash of all nodes can lose facts, although the disks survive. Empty if it cannot."""
+    if store["former_release"]:
+        return f"until the upgrade of {names(status, store['former_release'])}"
+    if why := why_disks_fall_short(status, store):
+        return why
+    # The store knows only the members since this process started. A node of 0.6.0 would begin with an empty table.
+    versions = {row["id"]: str(version) for row in status.get("facts", ()) if (version := row.get("version"))}
+    upgraded = {node for node, version in versions.items() if not version.startswith("0.6.")}
+    unknown = [row["id"] for row in status["nodes"] if not row["member"] and row["id"] not in upgraded]
+    return f"if {names(status, unknown)} still {'runs' if len(unknown) == 1 else 'run'} 0.6.0" if unknown else ""
+
+
+def why_disks_fall_short(status: Status, store: StoreStatus) -> str:
+    """Like ``why_not_durable``, for the states: nothing is written to them while a node runs 0.6.0."""
+    if store["without_disks"]:
+        return f"without a state_dir on {names(status, store['without_disks'])}"
+    if not store["has_disk"] and len(status["nodes"]) == 1:
+        return "without a state_dir"
+    policy = status["quorum"]["policy"]
+    return f"under the quorum policy {policy}" if policy in ("two_node", "none") else ""

@@ -1,0 +1,184 @@
+"""Collects the parts of a report and packs them. A part that fails or hangs is left out, with the reason."""
+
+from __future__ import annotations
+
+import io
+import os
+import sys
+import tarfile
+import threading
+import time
+from collections.abc import Callable, Mapping
+from concurrent.futures import Future
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import IO, Any, TypeVar
+
+from vsync.client.client import Client, connect
+from vsync.client.probe import probe
+from vsync.config.file import DEFAULT_SOCKET, DaemonConfig, load_daemon
+from vsync.config.plugins import program_modules
+from vsync.config.toml import read_toml
+from vsync.helpers.text import one_line
+from vsync.monitoring.report import host
+from vsync.monitoring.report.redaction import Redaction, to_json
+from vsync.monitoring.report.timelines import of_failure, timeline
+
+PART_S = 30.0
+ANSWER_S = 5.0  #: a daemon that is silent for this time is not asked any more
+RECORDINGS = 2  #: of those that the daemon has written by itself
+_PYTHON = (sys.executable, "-P", "-m")  # -P: no module of the current folder
+_ABOUT = """\
+A report of one vsync node. Times are UTC.
+It has no cluster keys, options of STONITH agents, value blocks or messages.
+It has addresses, and names of hosts, users, programs, groups and locks.
+"""
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True, slots=True)
+class Sources:
+    """Where to look. ``None``: where the configuration says."""
+
+    config: str
+    node: str | None
+    url: str | None
+    state_dir: Path | None
+    log: Path | None
+
+
+class Report:
+    """The constructor collects it. ``missing`` says for each part that is left out why.
+
+    ``commands`` are by name. Each returns what it prints for the daemon at a URL.
+    """
+
+    def __init__(self, sources: Sources, commands: Mapping[str, Callable[[str], str]]) -> None:
+        self._commands = commands
+        self.missing: list[str] = []
+        self._files: dict[str, str] = {}
+        self._running: dict[str, Future[object]] = {}
+        self._redaction = Redaction({})
+        daemon = self._configuration(sources)
+        url = sources.url or os.environ.get("VSYNC_URL") or str(daemon.socket if daemon else DEFAULT_SOCKET)
+        status = self._daemon(url)
+        self._add("host.txt", host.machine)
+        self._run("network.txt", "ip", "-details", "address")
+        self._logs(sources.log or (daemon.log_file if daemon else None))
+        configured = daemon.state_dir if daemon else DaemonConfig().state_dir.parent
+        self._state(Path(sources.state_dir or status.get("state_dir") or configured))
+        for name, result in self._running.items():
+            self._keep(name, self._wait(name, result))
+
+    def pack(self, file: IO[bytes], folder: str) -> None:
+        """Write a compressed tar archive."""
+        about = _ABOUT + "".join(f"\nLeft out: {line}\n" for line in self.missing)
+        with tarfile.open(fileobj=file, mode="w:gz", compresslevel=6) as archive:
+            for name, text in {"README.txt": about, **self._files}.items():
+                data = self._redaction.clean(text).encode(errors="backslashreplace")
+                entry = tarfile.TarInfo(f"{folder}/{name}")
+                entry.size, entry.mtime = len(data), int(time.time())
+                archive.addfile(entry, io.BytesIO(data))
+
+    def _configuration(self, sources: Sources) -> DaemonConfig | None:
+        tables = self._try("config.json", partial(read_toml, sources.config))
+        if tables is None:
+            return None
+        self._redaction = Redaction(tables)
+        self._files["config.json"] = to_json(self._redaction.config)
+        node = [sources.node] if sources.node else []
+        self._run("config-check.txt", *_PYTHON, "vsync.runtime.config_check", sources.config, *node)
+        return self._try("the paths of [daemon]", partial(load_daemon, sources.config, sources.node))
+
+    def _daemon(self, url: str) -> dict[str, Any]:
+        """Ask the daemon, and return its status."""
+
+        def ask(question: Callable[[Client], T]) -> T:
+            with connect(url, "vsync report") as client:
+                return question(client)
+
+        found = probe(url, name="vsync report", timeout=ANSWER_S)
+        status: dict[str, Any] = dict(found.status or {})
+        if pid := found.trouble.pid if found.trouble else status.get("pid"):
+            self._add("process.txt", partial(host.process, pid))
+        if found.trouble:
+            self._leave_out("status and locks", found.trouble.text)
+            return {}
+        self._try("a new recording", partial(ask, Client.record))  # before this report's requests fill it
+        self._files["status.json"] = to_json(status)
+        for name, command in self._commands.items():
+            self._add(f"{name}.txt", partial(command, url))
+        self._add("nodes.json", partial(ask, Client.nodes))
+        self._add("settings.json", partial(ask, Client.settings))
+        for module in program_modules():
+            if hasattr(module, "report_part"):
+                name = f"{module.__name__.partition('.')[0]}.json"
+                self._running[name] = _start(partial(module.report_part, url))
+        return status
+
+    def _logs(self, log: Path | None) -> None:
+        if log is not None:
+            self._add("log.txt", partial(host.tail, log))
+            if self._try("log.1.txt", (rotated := Path(f"{log}.1")).exists):
+                self._add("log.1.txt", partial(host.tail, rotated))
+        if os.path.isdir("/run/systemd/system"):
+            journal = ("journalctl", "--unit=vsyncd", "--lines=20000", "--output=short-iso-precise", "--utc")
+            self._run("journal.txt", *journal)
+            # Not the whole unit: its environment may have the credentials of a fence agent.
+            wanted = "ActiveState,SubState,Result,StatusText,NRestarts,ExecMainStatus,User,FragmentPath,DropInPaths"
+            self._run("unit.txt", "systemctl", "show", "vsyncd", f"--property={wanted}")
+        elif log is None:
+            self._leave_out("the log", "this host has no journal; specify the log file with --log")
+
+    def _state(self, folder: Path) -> None:
+        self._add("state-directory.txt", partial(host.listing, folder))
+        if "state-directory.txt" in self._files:
+            for path in self._try("recordings", partial(_recordings, folder)) or ():
+                self._add(f"flight/{'-'.join(path.stem.split('-')[:2])}.txt", partial(timeline, path))
+
+    def _run(self, name: str, *command: str) -> None:
+        """Start a command. It runs while the other parts are collected."""
+        self._running[name] = _start(partial(host.output, *command))
+
+    def _add(self, name: str, make: Callable[[], object]) -> None:
+        self._keep(name, self._try(name, make))
+
+    def _keep(self, name: str, made: object) -> None:
+        if made is not None:
+            self._files[name] = made if isinstance(made, str) else to_json(made)
+
+    def _try(self, name: str, make: Callable[[], T]) -> T | None:
+        return self._wait(name, _start(make))
+
+    def _wait(self, name: str, result: Future[T]) -> T | None:
+        try:
+            return result.result(PART_S)
+        except Exception as e:  # noqa: BLE001 - a report is wanted most when things are broken
+            self._leave_out(name, str(e) or (repr(e) if result.done() else f"no result in {PART_S:g} s"))
+            return None
+
+    def _leave_out(self, name: str, why: str) -> None:
+        self.missing.append(one_line(self._redaction.clean(f"{name}: {why}")))
+
+
+def _start(make: Callable[[], T]) -> Future[T]:
+    """Call ``make`` on a thread, as it may wait for a disk that hangs."""
+    result: Future[T] = Future()
+
+    def work() -> None:
+        try:
+            result.set_result(make())
+        except Exception as e:  # noqa: BLE001 - the future raises it again
+            result.set_exception(e)
+
+    threading.Thread(target=work, name="vsync-report", daemon=True).start()
+    return result
+
+
+def _recordings(folder: Path) -> list[Path]:
+    """Return the newest one, and the newest ones of failures."""
+    found = sorted([*folder.glob("flight/*.rec"), *folder.glob("*/flight/*.rec")], key=lambda path: path.name)
+    failures = [path for path in found if of_failure(path)]
+    return sorted({*found[-1:], *failures[-RECORDINGS:]})

@@ -1,0 +1,112 @@
+"""The HTTP server of ``vsync web``: a few files and three kinds of JSON. No request changes anything."""
+
+from __future__ import annotations
+
+import hmac
+import ipaddress
+import json
+import socket
+import sys
+from collections.abc import Iterable
+from http.server import BaseHTTPRequestHandler
+from importlib.resources import files
+from typing import Any
+from urllib.parse import parse_qsl, urlsplit
+
+from vsync.ipc.bounded_server import BoundedServer
+from vsync.monitoring.web.locks import Query
+from vsync.monitoring.web.one_lock import LockAddress
+from vsync.monitoring.web.shared_answers import SharedAnswers
+
+MAX_CONNECTIONS = 128
+MAX_PATH = 4096
+TYPES = {"html": "text/html", "css": "text/css", "js": "text/javascript", "svg": "image/svg+xml"}
+HEADERS = {
+    "Content-Security-Policy": (
+        "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; "
+        "base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'"
+    ),
+    "Cache-Control": "no-store",
+    "Cross-Origin-Resource-Policy": "same-origin",
+    "Referrer-Policy": "no-referrer",
+    "X-Content-Type-Options": "nosniff",
+}
+
+Response = tuple[int, str, bytes]  #: code, media type, body
+
+
+class PageServer(BoundedServer):
+    """Listens from its creation on, which raises ``OSError``."""
+
+    request_queue_size = most_connections = MAX_CONNECTIONS
+
+    def __init__(self, address: tuple[str, int], answers: SharedAnswers, secret: str, hosts: Iterable[str]) -> None:
+        """Data are for those who know ``secret``, or for all if it is empty. ``hosts``: more names of this host."""
+        self._answers, self._secret = answers, secret
+        self._hosts = {name.lower() for name in ("localhost", socket.gethostname(), address[0], *hosts)}
+        self._files = {
+            f"/{file.name}".removesuffix("index.html"): (200, kind, file.read_bytes())
+            for file in (files("vsync.monitoring.web") / "static").iterdir()
+            if (kind := TYPES.get(file.name.rpartition(".")[2]))
+        }
+        super().__init__(address, _Handler)
+
+    def respond(self, target: str, host: str, secret: str) -> Response:
+        """Answer a GET."""
+        path, _, fields = target.partition("?")
+        if not self._is_own(host):
+            return _refusal(421, "vsync web does not know this host name. Start it with --allow-host NAME.")
+        if len(target) > MAX_PATH:
+            return _refusal(414, "The URL is too long.")
+        if path not in ("/state", "/names", "/lock"):
+            return self._files.get(path) or _refusal(404, "There is no such page.")
+        if self._secret and not hmac.compare_digest(secret.encode(), self._secret.encode()):
+            return _refusal(403, "Open the full URL that vsync web printed.")
+        try:
+            asked = dict(parse_qsl(fields))
+            query = LockAddress.parse(asked.get("path", "")) if path == "/lock" else Query.parse(asked)
+        except ValueError:
+            return _refusal(400, "The query parameters are invalid.")
+        answer = self._answers.state() if path == "/state" else self._answers.names(query)
+        return 200, "application/json", json.dumps(answer, separators=(",", ":")).encode()
+
+    def _is_own(self, host: str) -> bool:
+        """Another site can point its name at this host (DNS rebinding). It cannot do that with a number."""
+        try:
+            name = urlsplit(f"//{host}").hostname or ""
+            return name in self._hosts or bool(ipaddress.ip_address(name))
+        except ValueError:
+            return False
+
+    def handle_error(self, request: Any, client_address: Any) -> None:
+        if not isinstance(sys.exception(), ConnectionError):  # a viewer may leave at any time
+            super().handle_error(request, client_address)
+
+
+class _Handler(BaseHTTPRequestHandler):
+    server: PageServer
+    server_version, sys_version = "vsync", ""
+    timeout = 10
+
+    def do_GET(self) -> None:
+        host, secret = self.headers.get("Host", ""), self.headers.get("Vsync-Secret", "")
+        code, kind, body = self.server.respond(self.path, host, secret)
+        self.send_response(code)
+        for name, value in {
+            "Content-Type": f"{kind}; charset=utf-8",
+            "Content-Length": len(body),
+            **HEADERS,
+        }.items():
+            self.send_header(name, str(value))
+        self.end_headers()
+        if self.command == "GET":
+            self.wfile.write(body)
+
+    do_HEAD = do_GET
+
+    def log_message(self, *_: Any, **__: Any) -> None:
+        """Each viewer would add two lines a second."""
+
+
+def _refusal(code: int, text: str) -> Response:
+    return code, "text/plain", f"{text}\n".encode()
