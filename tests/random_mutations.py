@@ -24,14 +24,14 @@ ROOT = Path(__file__).parents[1]
 AREAS = {
     "keeping": """dlm/session/keeping/*.py dlm/node/restarts/*.py dlm/node/requests/keep_requests.py
         dlm/*/*/kept_locks.py dlm/node/locks/parked_locks.py dlm/table/grants/overdue.py
-        dlm/replication/keep_time.py""",
-    "leases": """dlm/replication/lease.py dlm/replication/*_holders.py vsync/ipc/lease_page.py
+        dlm/table/copies/keep_time.py""",
+    "leases": """dlm/table/copies/lease.py dlm/table/copies/*_holders.py vsync/ipc/lease_page.py
         vsync/runtime/loop/leases.py vsync/ipc/remote/lease.py vsync/ipc/remote/channel.py:_renew
         vsync/ring/ordering/token_visit.py:_accept vsync/core/core.py:lease_basis""",
     "replies": "dlm/node/locks/*replies.py",
     "quorum": "vsync/quorum/*.py",
     "recovery": """vsync/ring/membership/recovery.py vsync/ring/membership/interrupted.py
-        dlm/replication/surviving_state.py dlm/replication/catch_up.py""",
+        dlm/table/copies/surviving_state.py dlm/table/copies/catch_up.py""",
 }
 DOCSTRINGS_AND_LOGGING = ("'", '"', "_log.", "e.log(", "self._host.event(")
 

@@ -49,12 +49,12 @@ if TYPE_CHECKING:
     from vsync.client.group import Group
     from vsync.client.planned_restart import connect
     from vsync.client.watch import GroupWatch
-    from vsync.replication.admin import delete_state
-    from vsync.replication.aio import AsyncReplica
-    from vsync.replication.async_dictionary import AsyncReplicatedDict
-    from vsync.replication.dictionary import ReplicatedDict
-    from vsync.replication.entries import MISSING
-    from vsync.replication.replica import Replica
+    from vsync.replicas.admin import delete_state
+    from vsync.replicas.aio import AsyncReplica
+    from vsync.replicas.async_dictionary import AsyncReplicatedDict
+    from vsync.replicas.dictionary import ReplicatedDict
+    from vsync.replicas.entries import MISSING
+    from vsync.replicas.replica import Replica
     from vsync.runtime.node import Node
     from vsync.transport.cluster_key import ClusterKey, load_key
     from vsync.transport.config import TransportConfig
@@ -75,28 +75,28 @@ _HOME = {
     "AsyncClient": "vsync.client.aio",
     "AsyncGroup": "vsync.client.aio",
     "AsyncGroupWatch": "vsync.client.aio",
-    "AsyncReplica": "vsync.replication.aio",
-    "AsyncReplicatedDict": "vsync.replication.async_dictionary",
+    "AsyncReplica": "vsync.replicas.aio",
+    "AsyncReplicatedDict": "vsync.replicas.async_dictionary",
     "Client": "vsync.client.client",
     "ClusterConfig": "vsync.types.views",
     "ClusterKey": "vsync.transport.cluster_key",
     "ClusterView": "vsync.client.events",
     "Group": "vsync.client.group",
     "GroupWatch": "vsync.client.watch",
-    "MISSING": "vsync.replication.entries",
+    "MISSING": "vsync.replicas.entries",
     "Message": "vsync.client.events",
     "Node": "vsync.runtime.node",
     "NodeLife": "vsync.client.events",
     "Part": "vsync.client.events",
     "Peer": "vsync.types.views",
     "Process": "vsync.client.events",
-    "Replica": "vsync.replication.replica",
-    "ReplicatedDict": "vsync.replication.dictionary",
+    "Replica": "vsync.replicas.replica",
+    "ReplicatedDict": "vsync.replicas.dictionary",
     "Timing": "vsync.types.timing",
     "TransportConfig": "vsync.transport.config",
     "View": "vsync.client.events",
     "connect": "vsync.client.planned_restart",
-    "delete_state": "vsync.replication.admin",
+    "delete_state": "vsync.replicas.admin",
     "load_key": "vsync.transport.cluster_key",
 }
 

@@ -19,7 +19,7 @@ from dlm.cli.history import COLUMNS as EVENT_COLUMNS
 from dlm.cli.history import cells
 from dlm.cli.output import print_recorded_locks, print_table
 from dlm.node.inspection.listing import local_row
-from dlm.replication.recording import Replay, frame, header, read
+from dlm.table.copies.recording import Replay, frame, header, read
 from dlm.table.messages import key_of
 from dlm.table.names.history import Event, plain
 from dlm.types.history import LockEvent

@@ -28,7 +28,7 @@ The path of a request for a lock. Most requests take the left branch at each for
       ├──────────────────────────────────────────────────────────────┘
     Replies.send
 
-Parts register their timed work with ``dlm.replication.schedule``, which also decides whether the node is quiet.
+Parts register their timed work with ``dlm.table.copies.schedule``, which also decides whether the node is quiet.
 
 Each part imports only those above it:
 

@@ -16,7 +16,7 @@ from functools import partial
 
 from dlm.node.node import LockNode
 from dlm.node.stop_phase import Event, Phase
-from dlm.replication.schedule import NEXT_TURN, Stage
+from dlm.table.copies.schedule import NEXT_TURN, Stage
 from dlm.table.messages import Kind
 from vsync.service import PREPARE_LIMIT_US
 

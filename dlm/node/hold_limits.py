@@ -15,9 +15,9 @@ from dlm.node.locks.parked_locks import AT_ONCE
 from dlm.node.locks.replies import Replies
 from dlm.node.locks.request_timeouts import Entry, Timeouts
 from dlm.node.locks.taken_locks import TakenLocks
-from dlm.replication.lease import DRIFT, GRANULARITY_US, stretched
-from dlm.replication.replica import Replica
-from dlm.replication.schedule import Stage
+from dlm.table.copies.lease import DRIFT, GRANULARITY_US, stretched
+from dlm.table.copies.replica import Replica
+from dlm.table.copies.schedule import Stage
 from dlm.table.grants.lock import NOBODY, Lock
 from dlm.table.messages import RESUME, Kind
 from dlm.table.names.history import Held

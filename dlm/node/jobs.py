@@ -1,7 +1,7 @@
 """The scheduler of a node's background jobs: the ends of sessions, purges, drains, releases of lockspaces.
 
 A job that sends messages waits for the ring, so that others need not queue behind it. Work that must be done before
-the next event of the table does not belong here, but into ``dlm.replication.backlog``.
+the next event of the table does not belong here, but into ``dlm.table.copies.backlog``.
 """
 
 from __future__ import annotations
@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterator
 
-from dlm.replication.outbox import Mark, Outbox
 from dlm.table import budget
+from dlm.table.copies.outbox import Mark, Outbox
 
 WINDOW = 128  #: locks about which one job may have messages under way
 _WAIT = -1  #: yielded in place of a cost

@@ -13,7 +13,7 @@ from dlm.node.facts.access import doubt_text
 from dlm.node.locks.losses import LOST, RecentLosses
 from dlm.node.lockspaces.owners import other_owners, without_room
 from dlm.node.operators.restart_size import full_restart_warnings, restart_warnings
-from dlm.replication.lease import leases_of
+from dlm.table.copies.lease import leases_of
 from dlm.table.lockspace_options import ANSWERS, Options
 from vsync.helpers.text import as_word, duration, shell_words
 from vsync.quorum.counted_node_list import node_list_of

@@ -11,10 +11,10 @@ from functools import partial
 
 from dlm.node.node import LockNode
 from dlm.node.transitions import Transitions
-from dlm.replication.backlog import Delivered, HeldBack, Installed
-from dlm.replication.forecast import Forecast
-from dlm.replication.remote_holders import wait_for_remote
-from dlm.replication.surviving_state import decide_view, summaries_of
+from dlm.table.copies.backlog import Delivered, HeldBack, Installed
+from dlm.table.copies.forecast import Forecast
+from dlm.table.copies.remote_holders import wait_for_remote
+from dlm.table.copies.surviving_state import decide_view, summaries_of
 from dlm.table.messages import Message, is_forced_release, released_space
 from vsync.types.views import NO_RING, Member, View
 

@@ -1,6 +1,6 @@
 """Takes the lock table of this node into the next view.
 
-In a primary view, the table of some members survives (``dlm.replication.surviving_state``). This node continues
+In a primary view, the table of some members survives (``dlm.table.copies.surviving_state``). This node continues
 with its own table, catches up with the messages that it has missed, or starts a new membership and receives the
 table. In any other view it freezes, so that no client gets a reply.
 """
@@ -15,14 +15,15 @@ from dlm.modes import NL
 from dlm.node.facts.access import ACCEPT, doubt_text
 from dlm.node.node import LockNode
 from dlm.node.restarts.origin import origin_of
-from dlm.replication.backlog import Delivered, Installed
-from dlm.replication.catch_up import MissedMessages
-from dlm.replication.forecast import Forecast
-from dlm.replication.replica import State
-from dlm.replication.saved_goodbyes import goodbyes_in
-from dlm.replication.state_transfer import Donor
-from dlm.replication.stored_facts import load_names, load_spaces
-from dlm.replication.surviving_state import (
+from dlm.table import bodies, budget
+from dlm.table.copies.backlog import Delivered, Installed
+from dlm.table.copies.catch_up import MissedMessages
+from dlm.table.copies.forecast import Forecast
+from dlm.table.copies.replica import State
+from dlm.table.copies.saved_goodbyes import goodbyes_in
+from dlm.table.copies.state_transfer import Donor
+from dlm.table.copies.stored_facts import load_names, load_spaces
+from dlm.table.copies.surviving_state import (
     HeldMessage,
     Recovered,
     ViewDecision,
@@ -30,7 +31,6 @@ from dlm.replication.surviving_state import (
     empty_view,
     summaries_of,
 )
-from dlm.table import bodies, budget
 from dlm.table.messages import Message, keys_of
 from dlm.table.table import Table
 from vsync.types.views import NO_RING, View

@@ -287,7 +287,7 @@ class Cause(NamedTuple):
 
 
 class Chunk(NamedTuple):
-    """CHUNK: a piece of the table for a node that joins (``dlm.replication.state_transfer``)."""
+    """CHUNK: a piece of the table for a node that joins (``dlm.table.copies.state_transfer``)."""
 
     view_seq: int
     view_rep: int
@@ -297,7 +297,7 @@ class Chunk(NamedTuple):
 
 
 class CatchUp(NamedTuple):
-    """CATCH_UP: a piece of what a member has missed (``dlm.replication.catch_up``)."""
+    """CATCH_UP: a piece of what a member has missed (``dlm.table.copies.catch_up``)."""
 
     view_seq: int
     view_rep: int

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from dlm.modes import HEADQUE, NOORDER, NOQUEUE, NOTIFY, PERSISTENT, VALBLK
-from dlm.replication.surviving_state import StateSummary, primary_view
+from dlm.table.copies.surviving_state import StateSummary, primary_view
 from dlm.table.effects import AskForLocks
 from dlm.table.lockspace_options import FENCING, PLAIN, RECOVERY, Options
 from dlm.table.lockspaces import CREATE

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dlm.replication.recording import Replay, read
+from dlm.table.copies.recording import Replay, read
 
 
 def replayed(data: bytes) -> Replay:

@@ -22,9 +22,9 @@ from functools import cache
 from itertools import combinations
 from typing import Any, NamedTuple
 
-from dlm.replication.provisional import PROVISIONAL_ASIDE, Provisional
-from dlm.replication.saved_table import SAVED_ASIDE, SavedSummary
-from dlm.replication.surviving_state import StateSummary, ViewDecision, decide_view
+from dlm.table.copies.provisional import PROVISIONAL_ASIDE, Provisional
+from dlm.table.copies.saved_table import SAVED_ASIDE, SavedSummary
+from dlm.table.copies.surviving_state import StateSummary, ViewDecision, decide_view
 from dlm.table.messages import TAG
 from vsync.core.saved_state import Stamp, UnusableFile, content_of, file_pieces
 from vsync.quorum.policy import evaluate

@@ -14,8 +14,8 @@ from types import SimpleNamespace
 import msgpack
 from msgpack import packb
 
-from dlm.replication import recording
-from dlm.replication.saved_table import SavedTable, table_pieces
+from dlm.table.copies import recording
+from dlm.table.copies.saved_table import SavedTable, table_pieces
 from tests.fuzz.mutation import BYTES, NUMBERS, ODD, TEXTS, at_each_place
 from tests.fuzz.target import Target
 from tests.fuzz.traffic import KEEPING, LAST_REQUESTS, MANAGING, NAME, REQUESTS, ROOT, USER, Cluster, story
@@ -26,8 +26,8 @@ from vsync.errors import ConfigError, ProtocolError, RecordingError, SnapshotErr
 from vsync.ipc import server
 from vsync.ipc.channel import Channel
 from vsync.ipc.framing import Decoder, encode
-from vsync.replication.importing import file as snapshot_file
-from vsync.replication.importing.source import Imported
+from vsync.replicas.importing import file as snapshot_file
+from vsync.replicas.importing.source import Imported
 from vsync.ring.state_record import StateRecord
 from vsync.runtime import state_directory
 from vsync.runtime.record_file import SLOT

@@ -10,10 +10,10 @@ from unittest.mock import Mock
 
 from msgpack import packb
 
-from dlm.replication.catch_up import CatchUpReceiver, CatchUpSender
-from dlm.replication.lease import LeaseReport
-from dlm.replication.surviving_state import StateSummary
 from dlm.table import messages
+from dlm.table.copies.catch_up import CatchUpReceiver, CatchUpSender
+from dlm.table.copies.lease import LeaseReport
+from dlm.table.copies.surviving_state import StateSummary
 from dlm.table.messages import Kind
 from dlm.table.snapshot import Damage
 from dlm.table.table import Table

@@ -28,7 +28,7 @@ GUIDES = (
     "vsync.ipc.framing._decoded", "vsync.ipc.channel", "vsync.ipc.server.Server._frame",
     "vsync.transport.udp_encryption", "vsync.transport.cluster_key",
     "vsync.transport.redundant.RedundantLinks._link_frame", "vsync.runtime.record_file",
-    "vsync.runtime.state_directory", "dlm.arguments", "dlm.table", "dlm.replication", "dlm.node",
+    "vsync.runtime.state_directory", "dlm.arguments", "dlm.table", "dlm.table.copies", "dlm.node",
     "vsync.store", "vsync.config", "vsync.types.timing", "vsync.transport.config", "vsync.transport.bundles",
     "vsync.transport.key_change.decode_notice", "vsync.transport.udp.UdpTransport._take",
     "vsync.transport.datagrams.pieces",

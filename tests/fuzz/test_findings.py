@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 from msgpack import packb, unpackb
 
-from dlm.replication.surviving_state import StateSummary
+from dlm.table.copies.surviving_state import StateSummary
 from dlm.table.messages import TAG, Kind, decode, encode, key_of
 from tests.fuzz import local_targets as local
 from tests.fuzz import network_targets as network

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dlm.modes import EX
-from dlm.replication.recording import frame, header
+from dlm.table.copies.recording import frame, header
 from tests.dlm.replaying import replayed
 from tests.manual.desk import Desk
 from tests.vsync.recorders import Recorders, runs

@@ -18,8 +18,8 @@ from pathlib import Path
 from typing import Any
 from unittest import mock
 
-from dlm.replication.recording import Replay, read
-from dlm.replication.stored_facts import STORE, load_names, load_spaces
+from dlm.table.copies.recording import Replay, read
+from dlm.table.copies.stored_facts import STORE, load_names, load_spaces
 from dlm.table.grants.pins import PIN
 from dlm.table.lockspace_options import Configured
 from dlm.table.table import Table
@@ -28,8 +28,8 @@ from vsync.cluster.keystore.backup import read_backup
 from vsync.cluster.keystore.folder import Folder
 from vsync.cluster.keystore.wishes import Wishes
 from vsync.cluster.seeds.disk import Disk
-from vsync.replication.importing.file import read as read_snapshot
-from vsync.replication.importing.source import Source
+from vsync.replicas.importing.file import read as read_snapshot
+from vsync.replicas.importing.source import Source
 from vsync.ring.state_record import StateRecord
 from vsync.runtime.state_directory import StateDirectory
 from vsync.types.views import ClusterConfig, Peer

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from dlm.replication.recording import Replay, read
 from dlm.table import protocol
+from dlm.table.copies.recording import Replay, read
 from tests.released.cluster import COMPLETE, SECOND, later_releases
 
 

@@ -10,9 +10,9 @@ from tests.released.cluster import LIMIT_S, RELEASES, SEVENTH
 from tests.released.old_program import old_program
 from tests.released.saved_tables import ENTRIES
 from tests.vsync.memory_nodes import Nodes
-from tests.vsync.replication.importing.files import CLUSTER, END, EPOCH, batch, position, record
-from vsync.replication.importing.file import Snapshot, read
-from vsync.replication.importing.proof import _marks, proven_tail
+from tests.vsync.replicas.importing.files import CLUSTER, END, EPOCH, batch, position, record
+from vsync.replicas.importing.file import Snapshot, read
+from vsync.replicas.importing.proof import _marks, proven_tail
 
 FILES = [
     path
@@ -68,12 +68,12 @@ def test_a_file_with_a_version_queued_writes_and_a_tail_is_imported_whole(node):
 JUDGE = """
 import sys, msgpack
 from types import SimpleNamespace as Fields
-from vsync.replication.copy import Copy, Machine
-from vsync.replication.recovery import Recovery
-from vsync.replication.snapshot.file import Condition, Contents
-from vsync.replication.snapshot.origin import Origin
-from vsync.replication.snapshot.position import Position
-from vsync.replication.versions import Versions
+from vsync.replicas.copy import Copy, Machine
+from vsync.replicas.recovery import Recovery
+from vsync.replicas.snapshot.file import Condition, Contents
+from vsync.replicas.snapshot.origin import Origin
+from vsync.replicas.snapshot.position import Position
+from vsync.replicas.versions import Versions
 def judge(fields, record):
     link = Fields(name=b"me", round="", peers=Fields(others=list))
     copy, position = Copy(link, Machine(id, bytes, id), Versions(link, 0), id), Position(*fields)

@@ -12,7 +12,7 @@ import pytest
 
 import dlm
 import vsync
-from dlm.replication.saved_table import SavedTable
+from dlm.table.copies.saved_table import SavedTable
 from dlm.table.messages import key_of
 from dlm.table.table import Table
 from tests.live.facts import add

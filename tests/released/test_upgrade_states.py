@@ -10,9 +10,9 @@ from tests.live.disks import small_disk
 from tests.released.cluster import NAMES
 from tests.released.obstacles import waits
 from tests.released.old_program import Raised, old_program
-from tests.vsync.replication.programs import Log
+from tests.vsync.replicas.programs import Log
 from tests.waiting import until
-from vsync.replication.importing.file import read
+from vsync.replicas.importing.file import read
 
 pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing, pytest.mark.timeout(300)]
 

@@ -17,8 +17,8 @@ from tests.waiting import until
 
 def attempt(cluster, name, file):
     """One member never reports on the write that raises, and then the other nodes stall during later writes."""
-    from vsync.replication.snapshot.disk import Disk
-    from vsync.replication.snapshot.file import SnapshotFile
+    from vsync.replicas.snapshot.disk import Disk
+    from vsync.replicas.snapshot.file import SnapshotFile
 
     log = []
 

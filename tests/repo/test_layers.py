@@ -78,7 +78,7 @@ PURE = (
     "vsync.ipc.remote.admission", "vsync.types.presets", "vsync.formats",
     "dlm.idle_page", "dlm.restart_limits", "dlm.keep_secrets", "vsync.ipc.remote.lease", "vsync.helpers.arguments",
     "dlm.passage", "dlm.permits",
-    "dlm.modes", "dlm.types", "dlm.errors", "dlm.arguments", "dlm.table", "dlm.replication", "dlm.node",
+    "dlm.modes", "dlm.types", "dlm.errors", "dlm.arguments", "dlm.table", "dlm.table.copies", "dlm.node",
     "vsync.ipc.remote.pace", "dlm.session.core.states",
 )  # fmt: skip
 FORBIDDEN = {

@@ -41,7 +41,7 @@ def ls(url: str | None, as_json: bool) -> int:
 
     SIZE is that of the newest checkpoint, and LOG that of the writes since then.
     """
-    from vsync.replication.admin import list_states
+    from vsync.replicas.admin import list_states
 
     with _connected(url) as client:
         rows, doubt = list_states(client, WAIT_S)
@@ -78,8 +78,8 @@ def export(name: str, file: str, url: str | None, as_json: bool) -> int:
     a downgrade. The command overwrites an earlier snapshot of the same state, but no other file.
     """
     from vsync.cluster.setup.place import writing
-    from vsync.replication.admin import export_state
-    from vsync.replication.importing.file import read
+    from vsync.replicas.admin import export_state
+    from vsync.replicas.importing.file import read
 
     target = Path(os.path.realpath(file))
     with writing(target):
@@ -119,7 +119,7 @@ def import_(file: str, name: str | None, mode: int | None, url: str | None, as_j
     The state must not exist, and belongs to the user who runs this command. Unlike "snapshot=", the command
     needs no proof that the file is the newest, so it gives up any later writes.
     """
-    from vsync.replication.admin import import_state
+    from vsync.replicas.admin import import_state
 
     with _connected(url) as client:
         name = import_state(client, name, file, mode, WAIT_S)
@@ -137,7 +137,7 @@ def delete(name: str, url: str | None, as_json: bool) -> int:
 
     The exit code is 0 also if there was no such state.
     """
-    from vsync.replication.admin import delete_state
+    from vsync.replicas.admin import delete_state
 
     with _connected(url) as client:
         existed = delete_state(client, name, timeout=WAIT_S)
@@ -157,7 +157,7 @@ def discard(name: str, url: str | None, as_json: bool) -> int:
     No write is lost: all members load the previous checkpoint and apply its log. First stop the faulty program,
     because the next write makes a new checkpoint.
     """
-    from vsync.replication.admin import ask
+    from vsync.replicas.admin import ask
 
     with _connected(url) as client:
         ask(client, "discard", {"group": name}, WAIT_S)
@@ -175,7 +175,7 @@ def accept_loss(url: str | None, as_json: bool) -> int:
 
     The exit code is 0 also if there was nothing to accept.
     """
-    from vsync.replication.admin import ask
+    from vsync.replicas.admin import ask
 
     with _connected(url) as client:
         had_loss = ask(client, "accept_loss", {}, WAIT_S)["had_loss"]

@@ -42,7 +42,7 @@ __all__ = [
 # - dlm/recipes/deferred_bodies.py finds a body that would run after its lock is released, which
 #   dlm/recipes/synchronized.py and dlm/recipes/once.py report. Otherwise that mistake goes unnoticed.
 # - dlm/session/callbacks.py counts a callback's parameters cheaply. Otherwise it uses ``inspect.signature``.
-# - vsync/replication/driver/succession.py recognizes a callback that was made again from the same code. Otherwise
+# - vsync/replicas/driver/succession.py recognizes a callback that was made again from the same code. Otherwise
 #   it counts as a different callback.
 # - vsync/ipc/remote/shared_tls.py recognizes its own write; see ``running_code``.
 get_frame = sys._getframe

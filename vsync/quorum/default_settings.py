@@ -7,7 +7,7 @@ separately. Members of both releases thus compute the same node list, and find n
 
 A default takes effect when all nodes are members, none of them runs 0.6.0, and all want the same value, unless a
 command has set another one. That is as safe as the same edit in all files: no node can continue elsewhere with the
-former settings, and a lock retains the keep time that it was given (``dlm.replication.keep_time``). The lease is
+former settings, and a lock retains the keep time that it was given (``dlm.table.copies.keep_time``). The lease is
 not among these settings, so an upgrade never changes it.
 """
 

@@ -15,8 +15,8 @@ from dlm.node.locks.confirmations import UNCONFIRMED, Confirmations
 from dlm.node.locks.handles import Sessions
 from dlm.node.locks.orphan_permissions import administers
 from dlm.node.stop_phase import Stop
-from dlm.replication.replica import Replica
 from dlm.table import bodies
+from dlm.table.copies.replica import Replica
 from dlm.table.effects import Counted
 from dlm.table.facts.counters import NEEDS_LOCK
 from dlm.table.grants.pins import Purpose

@@ -14,10 +14,10 @@ from typing import Any, NamedTuple
 
 from dlm.node.failures.goodbye_wait import GoodbyeWait
 from dlm.node.locks.replies import Replies
-from dlm.replication.lease import stretched
-from dlm.replication.replica import Replica
-from dlm.replication.schedule import Stage
 from dlm.table import bodies
+from dlm.table.copies.lease import stretched
+from dlm.table.copies.replica import Replica
+from dlm.table.copies.schedule import Stage
 from dlm.table.effects import FailureEvent, FailureStarted
 from dlm.table.failures import Failure
 from dlm.table.lockspace_options import DELAY, FENCING, RECOVERY, words

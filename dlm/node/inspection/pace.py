@@ -8,7 +8,7 @@ of the time, and a quarter of it while turns are slow.
 
 from __future__ import annotations
 
-from dlm.replication.schedule import Schedule, Stage
+from dlm.table.copies.schedule import Schedule, Stage
 
 TURN = 256  #: names and locks after which a turn begins no further step, as its time is known only afterwards
 CREDIT_US = 30_000  #: of rest that may be owed, so that one page on an idle node is made without a pause

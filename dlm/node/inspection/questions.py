@@ -25,10 +25,10 @@ from dlm.node.inspection.master_answers import Answer, Answers
 from dlm.node.inspection.pace import TURN, Pace
 from dlm.node.inspection.turns import Question, Turns
 from dlm.node.lockspaces.access import LockspaceAccess
-from dlm.replication.outbox import Mark
-from dlm.replication.replica import Replica, State
-from dlm.replication.schedule import Stage
 from dlm.table import bodies
+from dlm.table.copies.outbox import Mark
+from dlm.table.copies.replica import Replica, State
+from dlm.table.copies.schedule import Stage
 from dlm.table.messages import Kind, Message, deflated, encode
 from dlm.table.names.directory import Placement
 from vsync.errors import Backpressure

@@ -17,11 +17,11 @@ from functools import partial
 from typing import Any
 
 from dlm.node.locks.handles import Sessions
-from dlm.replication.recording import message_row, word_row
-from dlm.replication.replica import Replica
-from dlm.replication.surviving_state import HeldMessage, all_upgraded, summaries_of
 from dlm.table import protocol
 from dlm.table.budget import ITEM_COST, BackgroundJobs
+from dlm.table.copies.recording import message_row, word_row
+from dlm.table.copies.replica import Replica
+from dlm.table.copies.surviving_state import HeldMessage, all_upgraded, summaries_of
 from dlm.table.messages import Message
 from dlm.table.snapshot import StateCopy
 from dlm.table.table import Table

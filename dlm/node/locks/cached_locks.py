@@ -21,9 +21,9 @@ from dlm.node.locks.handles import Handle, Request, Sessions
 from dlm.node.locks.operations import Operations
 from dlm.node.locks.private_names import PrivateNames
 from dlm.node.locks.replies import Replies
-from dlm.replication.replica import Replica
-from dlm.replication.schedule import Stage
 from dlm.table.budget import ITEM_COST
+from dlm.table.copies.replica import Replica
+from dlm.table.copies.schedule import Stage
 from dlm.table.grants.lock import Key
 from vsync.service import SharedMemory
 

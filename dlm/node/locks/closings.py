@@ -14,10 +14,10 @@ from dlm.node.locks.handles import Handle, Handles, Session, Sessions
 from dlm.node.locks.orphans import Orphan
 from dlm.node.locks.private_names import PrivateNames
 from dlm.node.locks.replies import Replies
-from dlm.replication.outbox import Mark
-from dlm.replication.replica import Replica
 from dlm.table import bodies, budget
 from dlm.table.budget import ITEM_COST
+from dlm.table.copies.outbox import Mark
+from dlm.table.copies.replica import Replica
 from dlm.table.lockspaces import Space
 from dlm.table.messages import Kind
 from vsync.service import Credentials

@@ -18,7 +18,7 @@ from dlm.node.locks.deferred_replies import (
     DeferredReplies,
 )
 from dlm.node.locks.handles import BY_NODE, Handle, Sessions
-from dlm.replication.replica import Replica
+from dlm.table.copies.replica import Replica
 from vsync.types.views import RingId
 
 UNCONFIRMED = "this node dropped out of the cluster before it could reply, so the result is unknown"

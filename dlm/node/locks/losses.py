@@ -19,9 +19,9 @@ from itertools import islice
 
 from dlm.modes import NONE
 from dlm.node.locks.handles import Handle, Session, Sessions
-from dlm.replication.replica import Replica
-from dlm.replication.schedule import Stage
 from dlm.restart_limits import OVERDUE_US
+from dlm.table.copies.replica import Replica
+from dlm.table.copies.schedule import Stage
 from dlm.table.effects import Expired
 from dlm.table.messages import split_key
 from dlm.types.names import name_text

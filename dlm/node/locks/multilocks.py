@@ -9,8 +9,8 @@ from dlm.modes import FORCEUNLOCK, IVVALBLK, PW
 from dlm.node.locks.handles import Handle, MultiLock, Sessions
 from dlm.node.locks.private_names import PrivateNames
 from dlm.node.locks.replies import Replies
-from dlm.replication.replica import Replica
 from dlm.table import bodies
+from dlm.table.copies.replica import Replica
 from dlm.table.deadlocks.breaking import enter_multilock
 from dlm.table.effects import Effects
 from dlm.table.grants.lock import Lock

@@ -18,11 +18,11 @@ from typing import NamedTuple
 
 from dlm.modes import EX, PERMIT
 from dlm.node.jobs import WINDOW, PacedJobs
-from dlm.replication.lease import stretched
-from dlm.replication.replica import Replica
-from dlm.replication.schedule import Stage
 from dlm.restart_limits import MAX_OVERDUE, OVERDUE_US
 from dlm.table.budget import ITEM_COST
+from dlm.table.copies.lease import stretched
+from dlm.table.copies.replica import Replica
+from dlm.table.copies.schedule import Stage
 from dlm.table.deadlocks.waits import WaitIndex
 from dlm.table.grants.kept_locks import SEALED
 from dlm.table.grants.lock import NOBODY, Lock

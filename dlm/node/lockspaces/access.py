@@ -31,11 +31,11 @@ from dlm.node.lockspaces.owners import creation
 from dlm.node.lockspaces.refusals import refusal, refuse
 from dlm.node.lockspaces.revocation import Revocation
 from dlm.node.stop_phase import Stop
-from dlm.replication.replica import Replica
-from dlm.replication.schedule import Stage
-from dlm.replication.stored_facts import FACTS_ASIDE
 from dlm.table import bodies
 from dlm.table.budget import ITEM_COST
+from dlm.table.copies.replica import Replica
+from dlm.table.copies.schedule import Stage
+from dlm.table.copies.stored_facts import FACTS_ASIDE
 from dlm.table.effects import (
     AskForLocks,
     KeptInTheWay,

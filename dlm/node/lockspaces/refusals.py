@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dlm import arguments
 from dlm.node.locks.operations import NO_TABLE
-from dlm.replication.replica import Replica
+from dlm.table.copies.replica import Replica
 
 _WORDS = {
     "no_space": "there is no lockspace {!r}: create it with dlm.Client(space=...) or `dlm space create`",

@@ -11,8 +11,8 @@ from dlm.node.locks.operations import Operations
 from dlm.node.locks.replies import Replies
 from dlm.node.locks.taken_locks import TakenLocks
 from dlm.node.lockspaces.refusals import refuse
-from dlm.replication.replica import Replica
 from dlm.table.budget import ITEM_COST
+from dlm.table.copies.replica import Replica
 from dlm.table.lockspaces import Space
 from dlm.table.messages import Kind
 

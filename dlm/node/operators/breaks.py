@@ -29,8 +29,8 @@ from dlm.node.locks.orphan_permissions import acting_uid, may_drop
 from dlm.node.locks.parked_locks import ParkedLocks
 from dlm.node.locks.replies import Replies
 from dlm.node.locks.taken_locks import TakenLocks
-from dlm.replication.replica import Replica, State
 from dlm.table import bodies
+from dlm.table.copies.replica import Replica, State
 from dlm.table.grants.lock import NOBODY, Key, Lock
 from dlm.table.messages import Kind, Message, split_key
 from dlm.table.names.directory import Placement

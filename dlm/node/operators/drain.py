@@ -21,8 +21,8 @@ from dlm.node.locks.operations import Operations
 from dlm.node.locks.replies import Replies
 from dlm.node.operators.restart_size import restart_warnings
 from dlm.node.stop_phase import BY_STOP, Stop
-from dlm.replication.replica import Replica
 from dlm.table.budget import ITEM_COST
+from dlm.table.copies.replica import Replica
 from dlm.table.messages import LOCK, split_key
 from dlm.types.names import name_text
 from vsync.quorum.policy import evaluate_without

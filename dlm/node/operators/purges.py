@@ -12,8 +12,8 @@ from dlm.node.locks.handles import Handle, Sessions
 from dlm.node.locks.operations import Operations
 from dlm.node.locks.orphan_permissions import may_drop
 from dlm.node.locks.taken_locks import TakenLocks
-from dlm.replication.replica import Replica
 from dlm.table.budget import ITEM_COST
+from dlm.table.copies.replica import Replica
 from dlm.table.names.sharded import walk
 
 OTHERS = (

@@ -16,9 +16,9 @@ from dlm.node.locks.kept_locks import KeptLocks
 from dlm.node.restarts.graceful_stop import GracefulStop
 from dlm.node.restarts.pause import Pause
 from dlm.node.stop_phase import Stop
-from dlm.replication.replica import Replica
-from dlm.replication.surviving_state import decide_view, summaries_of
 from dlm.table import bodies
+from dlm.table.copies.replica import Replica
+from dlm.table.copies.surviving_state import decide_view, summaries_of
 from dlm.table.messages import Kind, Message, encode
 from vsync.errors import Backpressure
 from vsync.quorum.policy import evaluate_without

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from dlm.replication.provisional import newest_table_view
-from dlm.replication.saved_table import saved_summaries
-from dlm.replication.surviving_state import ViewDecision
+from dlm.table.copies.provisional import newest_table_view
+from dlm.table.copies.saved_table import saved_summaries
+from dlm.table.copies.surviving_state import ViewDecision
 from vsync.quorum.policy import newest_primary
 from vsync.types.status.locks import TableOrigin
 from vsync.types.views import NO_RING, View

@@ -19,8 +19,8 @@ from dlm.node.locks.handles import BY_NODE, Handle, Sessions
 from dlm.node.locks.kept_locks import KeptLocks
 from dlm.node.locks.taken_locks import TakenLocks
 from dlm.node.lockspaces.access import LockspaceAccess
-from dlm.replication.replica import Replica
-from dlm.replication.schedule import Stage
+from dlm.table.copies.replica import Replica
+from dlm.table.copies.schedule import Stage
 
 #: As a share of the lease. A running client asks for its lease, and keeps a new lock, in less time than this.
 STALL = 3 / 8

@@ -108,6 +108,6 @@ def test_a_command_imports_no_other_command(program, name):
         "sqlite3",
         "ssl",
         "vsync.types.node_list",
-        "vsync.replication",
+        "vsync.replicas",
         "zmq",
     }

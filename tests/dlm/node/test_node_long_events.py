@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 
 from dlm.modes import CACHE, EX, NL, NOORDER, NOQUEUE, NOTIFY, PR
-from dlm.replication.catch_up import ReplayLog
-from dlm.replication.state_transfer import Joiner
 from dlm.table.budget import ITEM_COST, UNLIMITED, run_for
+from dlm.table.copies.catch_up import ReplayLog
+from dlm.table.copies.state_transfer import Joiner
 from dlm.table.grants.resource import Resource
 from dlm.table.lockspace_options import PLAIN
 from dlm.table.lockspaces import CREATE

@@ -9,8 +9,8 @@ import pytest
 
 from dlm.node.ordered_inputs import OrderedInputs
 from dlm.node.service import DlmService
-from dlm.replication.forecast import Forecast
 from dlm.table.budget import ITEM_COST
+from dlm.table.copies.forecast import Forecast
 from dlm.table.lockspaces import Release
 from dlm.table.members import Membership
 from tests.dlm.bus import LEASE, MS
@@ -216,7 +216,7 @@ def check_forecasts(monkeypatch: pytest.MonkeyPatch) -> list[bool]:
 def slow_down(monkeypatch: pytest.MonkeyPatch, step: int = MS) -> None:
     """A portion is one step, and takes so much virtual time that messages, requests and views come in between."""
     due = DlmService.next_deadline
-    monkeypatch.setattr("dlm.replication.backlog.PORTION", 1)
+    monkeypatch.setattr("dlm.table.copies.backlog.PORTION", 1)
     monkeypatch.setattr(
         DlmService,
         "next_deadline",

@@ -12,8 +12,8 @@ import pytest
 
 from dlm.modes import EX, NL
 from dlm.node.requests import lock_requests, plain_requests
-from dlm.replication.schedule import Schedule
 from dlm.table import messages
+from dlm.table.copies.schedule import Schedule
 from dlm.table.messages import Kind, decode
 from dlm.table.names.packing import contents
 from tests.dlm import random_steps
@@ -30,7 +30,7 @@ ODD: tuple[Any, ...] = (
 def general_ways(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("dlm.node.service.PLAIN_VERBS", {})
     monkeypatch.setattr(Schedule, "compute", lambda self, compute=Schedule.compute: (compute(self)[0], False))
-    monkeypatch.setattr("dlm.replication.outbox.Outbox.as_sent", lambda *_: None)
+    monkeypatch.setattr("dlm.table.copies.outbox.Outbox.as_sent", lambda *_: None)
     monkeypatch.setattr("dlm.node.locks.replies.nothing_waits", lambda _: False)
     monkeypatch.setattr("dlm.table.table._FAST_PATHS", {})
     monkeypatch.setattr("dlm.table.grants.resource.PLAIN_FLAGS", ())

@@ -9,8 +9,8 @@ from unittest.mock import patch
 
 import pytest
 
-from dlm.replication import lease
-from dlm.replication.lease import Leases
+from dlm.table.copies import lease
+from dlm.table.copies.lease import Leases
 from tests.dlm.stage import Stage
 from tests.lab.locks.workload import LockPlugin
 from tests.lab.ring.simulator.options import Options, draw, scaled

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from dlm.modes import CR, EX, MODES, NL, PR
-from dlm.replication import state_transfer as transfer
+from dlm.table.copies import state_transfer as transfer
 from dlm.table.messages import Kind, decode, encode, key_of
 from dlm.table.table import Table
 from tests.dlm.bus import CLIENT, LEASE, Bus

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from dlm.replication import provisional, saved_table, surviving_state
+from dlm.table.copies import provisional, saved_table, surviving_state
 from tests.dlm.saved_model import LOST, OUTDATED, PROGRESS_RULES, RULES, Faults, Model, Result
 from tests.mutation import fails_with, reverted
 

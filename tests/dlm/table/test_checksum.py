@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 
 from dlm.modes import CR, EX, NL, PR
-from dlm.replication import state_transfer as transfer
 from dlm.table import checksum as checks
 from dlm.table import protocol
 from dlm.table.checksum import MISSING, diverged
+from dlm.table.copies import state_transfer as transfer
 from dlm.table.grants.lock import Lock
 from dlm.table.grants.lock_counts import UNITS
 from dlm.table.grants.resource import Resource

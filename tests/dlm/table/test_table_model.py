@@ -18,7 +18,7 @@ from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
 
 from dlm.modes import FORCEUNLOCK, IVVALBLK
-from dlm.replication.surviving_state import StateSummary, primary_view
+from dlm.table.copies.surviving_state import StateSummary, primary_view
 from dlm.table.grants.conversions import convert
 from dlm.table.grants.resource import Effect, Lock
 from dlm.table.messages import TAG, Kind, Message

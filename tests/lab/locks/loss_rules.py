@@ -12,7 +12,7 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from dlm.modes import NAMES
-from dlm.replication.surviving_state import summaries_of
+from dlm.table.copies.surviving_state import summaries_of
 from dlm.table.grants.lock import State
 from dlm.table.messages import key_of
 from dlm.table.names.directory import Placement

@@ -35,19 +35,19 @@ from dlm.node.locks.taken_locks import TakenLocks
 from dlm.node.node import LockNode
 from dlm.node.service import DlmService
 from dlm.node.transitions import Transitions
-from dlm.replication import lease, surviving_state
-from dlm.replication.catch_up import ReplayLog
-from dlm.replication.keep_time import KeepTime
-from dlm.replication.lease import Lease, Leases
-from dlm.replication.outbox import Outbox
-from dlm.replication.replica import Replica
-from dlm.replication.surviving_state import StateSummary
 from dlm.session import conversion
 from dlm.session.core import states
 from dlm.session.core.kept import Kept
 from dlm.session.core.lock_cache import CachedLocks
 from dlm.session.keeping.keeper import Keeper
 from dlm.table import lockspace_messages, lockspace_options
+from dlm.table.copies import lease, surviving_state
+from dlm.table.copies.catch_up import ReplayLog
+from dlm.table.copies.keep_time import KeepTime
+from dlm.table.copies.lease import Lease, Leases
+from dlm.table.copies.outbox import Outbox
+from dlm.table.copies.replica import Replica
+from dlm.table.copies.surviving_state import StateSummary
 from dlm.table.deadlocks.waits import WaitIndex
 from dlm.table.grants import kept_locks
 from dlm.table.grants.resource import Resource

@@ -27,10 +27,10 @@ from typing import TYPE_CHECKING, Protocol
 import msgpack
 
 from dlm.modes import COMPATIBLE, MODES, NAMES, NONE, NOORDER, NOQUEUE, PARTY, PERMIT, PW
-from dlm.replication.backlog import HeldBack, Installed
-from dlm.replication.provisional import PROVISIONAL_ASIDE
-from dlm.replication.surviving_state import all_upgraded
 from dlm.table import bodies, multilock
+from dlm.table.copies.backlog import HeldBack, Installed
+from dlm.table.copies.provisional import PROVISIONAL_ASIDE
+from dlm.table.copies.surviving_state import all_upgraded
 from dlm.table.deadlocks import breaking as deadlock
 from dlm.table.grants.lock import Key, Lock, LockEffects, State, Step
 from dlm.table.grants.permits import ANCHOR

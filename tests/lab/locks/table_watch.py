@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, NamedTuple
 
-from dlm.replication.backlog import Installed
+from dlm.table.copies.backlog import Installed
 from vsync.types.views import RingId
 
 if TYPE_CHECKING:

@@ -5,8 +5,8 @@ from dataclasses import replace
 
 import pytest
 
-from dlm.replication.keep_time import KeepTime
-from dlm.replication.lease import Lease
+from dlm.table.copies.keep_time import KeepTime
+from dlm.table.copies.lease import Lease
 from tests.effort import FRESH_SEED, effort
 from tests.lab.locks.autopilot import Locks, has_locks
 from tests.lab.ring.autopilot.mutants import MUTANTS

@@ -15,11 +15,11 @@ from tests.released.cluster import SEVENTH
 from tests.timers import LiveCluster, timers
 from tests.vsync.cli.nodes import CONFIG
 from tests.vsync.memory_nodes import WAIT
-from tests.vsync.replication.programs import Log, wait_for_checkpoint
+from tests.vsync.replicas.programs import Log, wait_for_checkpoint
 from tests.waiting import until
 from vsync.cli import run, states
-from vsync.replication import admin
-from vsync.replication.importing.file import read
+from vsync.replicas import admin
+from vsync.replicas.importing.file import read
 from vsync.services.states import quotas
 from vsync.transport.memory import MemoryHub
 from vsync.types.views import REPLICA_DATA

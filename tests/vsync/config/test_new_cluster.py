@@ -1,4 +1,4 @@
-"""The declaration that a cluster is new. ``tests/dlm/replication/test_keep_time_lost_disks.py`` has its effect."""
+"""The declaration that a cluster is new. ``tests/dlm/table/copies/test_keep_time_lost_disks.py`` has its effect."""
 
 import pytest
 

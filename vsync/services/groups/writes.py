@@ -1,4 +1,4 @@
-"""Recognizes the messages of ``vsync.replication.messages`` that may change a replicated state."""
+"""Recognizes the messages of ``vsync.replicas.messages`` that may change a replicated state."""
 
 from __future__ import annotations
 

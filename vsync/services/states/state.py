@@ -1,6 +1,6 @@
 """One replicated state, as the nodes know it.
 
-Its *log* is a sequence of numbered entries, each a batch of writes or a verdict (``vsync.replication.applier``)::
+Its *log* is a sequence of numbered entries, each a batch of writes or a verdict (``vsync.replicas.applier``)::
 
     (index, writer, serial, version, writes)
     (index, b"", index of the last batch that it covers, text, the writes of that batch that have raised)

@@ -5,7 +5,7 @@ import pytest
 import dlm
 from dlm.node.failures.goodbye_wait import KEEP_TIMES, GoodbyeWait
 from dlm.node.restarts.saving import Saving
-from dlm.replication import saved_goodbyes
+from dlm.table.copies import saved_goodbyes
 from dlm.table.failures import Failures
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
 from tests.lab.locks.programs.beliefs import would_be_valid

@@ -10,8 +10,8 @@ import pytest
 
 from dlm.node.failures.fence_agent_config import Agent
 from dlm.node.failures.node_fencing import MAX_PAUSE_US, PAUSE_US, RETRY_US, STARTUP_US, Fencing, Step
-from dlm.replication.schedule import Schedule
-from dlm.replication.surviving_state import ViewDecision
+from dlm.table.copies.schedule import Schedule
+from dlm.table.copies.surviving_state import ViewDecision
 from dlm.table.lockspace_options import FENCING
 from dlm.table.messages import Kind
 from dlm.table.node_fencing import FenceAttempt, fencer_of, on_fence_tried

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from dlm.modes import EX, NL, PR
-from dlm.replication.lease import stretched
+from dlm.table.copies.lease import stretched
 from dlm.table.effects import FailureResolved
 from dlm.table.failures import EVERYWHERE, Failure, Failures
 from dlm.table.lockspace_options import DELAY, FENCING, RECOVERY, Options

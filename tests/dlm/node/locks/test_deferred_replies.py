@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dlm.node.locks.deferred_replies import FAILURE, GRACE_PERIOD, LEASE, STABLE, DeferredReplies
 from dlm.node.locks.handles import Handle, Request
-from dlm.replication.catch_up import ReplayLog
+from dlm.table.copies.catch_up import ReplayLog
 from dlm.table.messages import Kind, Message
 from vsync.types.views import NO_RING, Member
 

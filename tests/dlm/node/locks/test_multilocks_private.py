@@ -11,8 +11,8 @@ from dlm.modes import NL, PR
 from dlm.node.locks import private_names
 from dlm.node.locks.private_names import YIELD_AFTER_US
 from dlm.node.locks.unused_names import GIVE_BACK_AFTER_US
-from dlm.replication.outbox import Outbox
 from dlm.table import multilock as multi
+from dlm.table.copies.outbox import Outbox
 from dlm.table.deadlocks.search import Graph
 from dlm.table.messages import Kind, key_of
 from dlm.table.protocol import OPERATION_BLOCK

@@ -12,8 +12,8 @@ from dlm.node.locks import parked_locks
 from dlm.node.locks.operations import Operations
 from dlm.node.locks.parked_locks import ParkedLocks
 from dlm.node.node import LockNode
-from dlm.replication.outbox import Outbox
-from dlm.replication.replica import Replica
+from dlm.table.copies.outbox import Outbox
+from dlm.table.copies.replica import Replica
 from dlm.table.failures import Failures
 from dlm.table.grants.lock import NOBODY, Keeping, Lock, State
 from dlm.table.grants.lock_counts import UNITS

@@ -1,6 +1,6 @@
 """Faults that the seeds of ``python -m tests.lab.locks.swarm --full-stops`` have found."""
 
-from dlm.replication.backlog import PORTION
+from dlm.table.copies.backlog import PORTION
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
 from tests.lab.locks.programs.beliefs import would_be_valid
 

@@ -5,8 +5,8 @@ from dataclasses import replace
 import pytest
 
 from dlm.node.failures.node_fencing import STARTUP_US
-from dlm.replication import saved_table
-from dlm.replication.keep_time import KeepTime
+from dlm.table.copies import saved_table
+from dlm.table.copies.keep_time import KeepTime
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
 from tests.mutation import fails_with, reverted
 from vsync.core import saved_state

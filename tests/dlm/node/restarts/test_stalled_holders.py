@@ -32,7 +32,7 @@ def test_a_stall_right_after_the_grant_costs_no_lock(seconds):
 
 def test_a_node_whose_queue_of_messages_is_always_long_still_keeps_the_lock(monkeypatch):
     monkeypatch.setattr("dlm.node.restarts.stalled_holders.WINDOW", 1)
-    monkeypatch.setattr("dlm.replication.outbox.Outbox.__len__", lambda outbox: len(outbox._entries) + 1)
+    monkeypatch.setattr("dlm.table.copies.outbox.Outbox.__len__", lambda outbox: len(outbox._entries) + 1)
     stage = KeepStage()
     holder, _ = stage.holder(keep=None)
     stall(stage, holder, LEASE_S)
@@ -194,7 +194,7 @@ def calls_for_a_local_lock(bus, name):
     finally:
         sys.settrace(before)
     # The checker of the bus reads the lease of each holder.
-    return sum(module.startswith(("dlm.node", "dlm.replication")) and name != "lease" for module, name in calls)
+    return sum(module.startswith(("dlm.node", "dlm.table.copies")) and name != "lease" for module, name in calls)
 
 
 @pytest.mark.parametrize("holds", [False, True])

@@ -14,9 +14,9 @@ from pathlib import Path
 from typing import NamedTuple
 
 import dlm
-from dlm.replication.lease import stretched
-from dlm.replication.saved_table import SavedTable, table_pieces
 from dlm.restart_limits import MAX_KEPT_PER_SESSION
+from dlm.table.copies.lease import stretched
+from dlm.table.copies.saved_table import SavedTable, table_pieces
 from dlm.table.table import Table
 from tests.lab.lock_bench.fleet.programs import Programs
 from tests.lab.lock_bench.load.watching import LoadRow

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from dlm.node.service import DlmService
-from dlm.replication.surviving_state import StateSummary
+from dlm.table.copies.surviving_state import StateSummary
 from vsync.core.core import Core, CoreOutput, Reply
 from vsync.ring.outputs import LogEvent, Persist, Send, SendOnce
 from vsync.transport.bundles import Outgoing, by_receiver

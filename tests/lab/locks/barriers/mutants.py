@@ -11,8 +11,8 @@ from collections.abc import Sequence
 from dlm.node.locks.operations import Operations
 from dlm.node.locks.replies import Replies
 from dlm.node.restarts.saving import Saving
-from dlm.replication import surviving_state
 from dlm.table import barrier_messages
+from dlm.table.copies import surviving_state
 from dlm.table.grants import barriers
 from dlm.table.grants.resource import Resource
 from tests.lab.locks.barriers.seeds import run_seed

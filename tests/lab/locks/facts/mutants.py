@@ -10,8 +10,8 @@ from collections.abc import Sequence
 
 from dlm.node.locks import deferred_replies
 from dlm.node.transitions import Transitions
-from dlm.replication import surviving_state
-from dlm.replication.keep_time import KeepTime
+from dlm.table.copies import surviving_state
+from dlm.table.copies.keep_time import KeepTime
 from dlm.table.facts import Facts
 from tests.lab.locks.facts.seeds import run_seed
 from tests.lab.ring.mutants import FIRST, Mutant

@@ -24,8 +24,8 @@ _SHORT: Budgets = {
     "vsync.store.store.STALL_US": 200_000,
     "vsync.services.nodes.DISK_PATIENCE_US": 300_000,
 }
-_SHRUNK = ("dlm.table.facts.", "dlm.table.budget.", "dlm.replication.backlog.", "dlm.table.names.packing.",
-           "dlm.table.protocol.VACANT", "dlm.table.protocol.DEMOTE", "dlm.replication.state_transfer.CHUNK",
+_SHRUNK = ("dlm.table.facts.", "dlm.table.budget.", "dlm.table.copies.backlog.", "dlm.table.names.packing.",
+           "dlm.table.protocol.VACANT", "dlm.table.protocol.DEMOTE", "dlm.table.copies.state_transfer.CHUNK",
            "vsync.store.store.LISTEN")  # fmt: skip
 
 

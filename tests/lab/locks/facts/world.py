@@ -6,8 +6,8 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 
 from dlm.node.service import DlmService
-from dlm.replication.stored_facts import STORE
 from dlm.session.flows import Flow
+from dlm.table.copies.stored_facts import STORE
 from tests.lab.locks.facts.calls import Call, Facts
 from tests.lab.locks.facts.plan import Plan
 from tests.lab.locks.programs.habits import Habits

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from typing import TYPE_CHECKING
 
-from dlm.replication import outbox
+from dlm.table.copies import outbox
 from dlm.table.messages import BATCH_START, Kind, decode
 from vsync.testing.violation import Violation
 from vsync.types.views import Member

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from dlm.node.locks.operations import Operations
 from dlm.node.locks.parked_locks import ParkedLocks
 from dlm.node.restarts.saving import Saving
-from dlm.replication import surviving_state
+from dlm.table.copies import surviving_state
 from dlm.table.grants import permits
 from dlm.table.table import Table
 from tests.lab.locks.semaphores.seeds import run_seed

@@ -25,7 +25,7 @@ Budgets = Mapping[str, Value]
 TINY: dict[str, tuple[Value, ...]] = {
     # work in portions
     "dlm.table.budget.TURN_BUDGET": (16, 16, 48),
-    "dlm.replication.backlog.PORTION": (1, 16, 200),
+    "dlm.table.copies.backlog.PORTION": (1, 16, 200),
     "dlm.node.node._EFFECTS_AT_ONCE": (1, 2),
     "dlm.node.locks.closings.END_BATCH": (1, 2),
     "dlm.node.jobs.WINDOW": (1, 2),
@@ -40,9 +40,9 @@ TINY: dict[str, tuple[Value, ...]] = {
     "vsync.ring.ordering.forwarding.BYTES_UNDER_WAY": (1, 150, 150),
     "vsync.ring.ordering.forwarding.CLAIM_AFTER": (1, 3),
     "vsync.ring.ordering.short_way.ENABLED": (0,),
-    "dlm.replication.outbox.BATCH_MESSAGES": (2, 3),
-    "dlm.replication.outbox.BATCH_BYTES": (100, 200),
-    "dlm.replication.outbox.MAX_IN_FLIGHT": (1, 4),
+    "dlm.table.copies.outbox.BATCH_MESSAGES": (2, 3),
+    "dlm.table.copies.outbox.BATCH_BYTES": (100, 200),
+    "dlm.table.copies.outbox.MAX_IN_FLIGHT": (1, 4),
     # packing and shards
     "dlm.table.names.packing.MAX_UNPACKED": (1, 2),
     "dlm.node.locks.handles.OPEN": (1, 2),
@@ -67,14 +67,14 @@ TINY: dict[str, tuple[Value, ...]] = {
     "dlm.table.deadlocks.check.NEAR": (1, 2),
     "dlm.table.deadlocks.waits.MANY": (1,),
     # transfers
-    "dlm.replication.catch_up.PIECE": (40, 200),
-    "dlm.replication.state_transfer.CHUNK_SIZE": (64, 200),
-    "dlm.replication.state_transfer.STEP": (16, 64),
-    "dlm.replication.state_transfer.LARGEST": (100,),
-    "dlm.replication.state_transfer.WINDOW": (1, 2),
-    "dlm.replication.state_transfer.READ": (16,),
-    "dlm.replication.state_transfer.FREED": (1,),
-    "dlm.replication.state_transfer.STEP_US": (3_000, 500),
+    "dlm.table.copies.catch_up.PIECE": (40, 200),
+    "dlm.table.copies.state_transfer.CHUNK_SIZE": (64, 200),
+    "dlm.table.copies.state_transfer.STEP": (16, 64),
+    "dlm.table.copies.state_transfer.LARGEST": (100,),
+    "dlm.table.copies.state_transfer.WINDOW": (1, 2),
+    "dlm.table.copies.state_transfer.READ": (16,),
+    "dlm.table.copies.state_transfer.FREED": (1,),
+    "dlm.table.copies.state_transfer.STEP_US": (3_000, 500),
     # what is kept
     "dlm.node.locks.cached_locks.MOST": (1, 2),
     "dlm.node.locks.private_names.CROWDED": (0, 2),
@@ -131,7 +131,7 @@ TINY: dict[str, tuple[Value, ...]] = {
     "vsync.ipc.remote.admission.PRIORITY_STEPS": (1,),
     # a stop of all nodes
     "dlm.node.restarts.pause.SETTLING": (1 / 12, 1 / 3),
-    "dlm.replication.saved_table._READ_BYTES": (16, 100),
+    "dlm.table.copies.saved_table._READ_BYTES": (16, 100),
     # stored facts
     "dlm.table.facts.MAX_NOTED": (0, 1),
     "vsync.store.store.REPAIR_US": (5_000,),
@@ -139,8 +139,8 @@ TINY: dict[str, tuple[Value, ...]] = {
     "vsync.store.store.STALL_US": (10_000, 50_000),
     "vsync.services.nodes.DISK_PATIENCE_US": (1, 100_000),
     # the steps of a busy donor
-    "dlm.replication.state_transfer.SLOW_TURN": (1,),
-    "dlm.replication.state_transfer.LONGEST_STEP": (2,),
+    "dlm.table.copies.state_transfer.SLOW_TURN": (1,),
+    "dlm.table.copies.state_transfer.LONGEST_STEP": (2,),
     # warnings about the size of the table
     "dlm.restart_limits.PRIVATE_PER_S": (1,),
     "dlm.restart_limits.REPLICATED_PER_S": (1,),

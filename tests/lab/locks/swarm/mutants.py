@@ -31,16 +31,16 @@ from dlm.node.restarts.saving import Saving
 from dlm.node.restarts.stalled_holders import StalledHolders
 from dlm.node.service import DlmService
 from dlm.node.transitions import Transitions
-from dlm.replication import saved_table, surviving_state
-from dlm.replication.former_holders import FormerHolders
-from dlm.replication.keep_time import KeepTime
-from dlm.replication.replica import Replica
 from dlm.session import conversion
 from dlm.session.core import states
 from dlm.session.core.kept import Kept
 from dlm.session.handle import LockHandle
 from dlm.session.keeping.keeps import Keeps
 from dlm.session.keeping.moves import Moves
+from dlm.table.copies import saved_table, surviving_state
+from dlm.table.copies.former_holders import FormerHolders
+from dlm.table.copies.keep_time import KeepTime
+from dlm.table.copies.replica import Replica
 from dlm.table.failures import Failures
 from dlm.table.state import TableState
 from dlm.table.table import Table
@@ -146,7 +146,7 @@ _OF_FULL_STOPS = (
     Mutant("full stop: the only node with the table leaves a quorum of joiners", "RESTORE",
         (FullStop.lets_leave, "return bool(self._with_table -", "return True or bool(self._with_table -")),
     Mutant("full stop: the table is saved before the node leaves the ring", "SAVED",
-        (DlmService.leaving, FIRST, "from dlm.replication.saved_table import table_pieces; r = self.replica; "
+        (DlmService.leaving, FIRST, "from dlm.table.copies.saved_table import table_pieces; r = self.replica; "
             "r.early = r.has_table and not r.backlog.busy and list(table_pieces(r.table, r.keep.empty_wait(now)))"),
         (Saving.pieces, "return table_pieces(", "return getattr(replica, 'early', None) or table_pieces(")),
     Mutant("full stop: a saved table takes precedence over one in memory", "FREEZE",

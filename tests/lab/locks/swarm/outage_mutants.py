@@ -8,8 +8,6 @@ from dlm.node.locks.operations import Operations
 from dlm.node.locks.parked_locks import ParkedLocks
 from dlm.node.operators.breaks import Breaks
 from dlm.recipes import once, pins
-from dlm.replication import saved_table
-from dlm.replication.state_transfer import Donor
 from dlm.session.any_handle import AnyHandle
 from dlm.session.core import states
 from dlm.session.core.kept import Kept
@@ -19,6 +17,8 @@ from dlm.session.keeping import keeps, verdicts
 from dlm.session.keeping.keeps import Keeps
 from dlm.session.keeping.verdicts import Verdicts
 from dlm.table import lockspace_messages
+from dlm.table.copies import saved_table
+from dlm.table.copies.state_transfer import Donor
 from dlm.table.grants.overdue import Overdue
 from dlm.table.lockspaces import Spaces
 from tests.lab.ring.mutants import FIRST, Mutant

@@ -63,9 +63,9 @@ _TAKE_OVER = 0.6  #: the share of seeds with the focus "force" that get the act 
 _SHARES = {"damage": 0.1, "restart": 0.05, "stop": 0.2, "crash": 0.2, "look": 0.5, "odd": 0.5}
 _USUAL = 0.3
 #: With these budgets a node has no room for the locks of another one, or needs the keep time to fetch the table.
-_TOO_TIGHT = ("vsync.types.limits.", "dlm.replication.state_transfer.", "dlm.replication.catch_up.")
+_TOO_TIGHT = ("vsync.types.limits.", "dlm.table.copies.state_transfer.", "dlm.table.copies.catch_up.")
 #: With these a small table takes several rotations of the token to transfer.
-_SLOW_TRANSFER = {"dlm.replication.state_transfer.STEP": 16, "dlm.replication.state_transfer.STEP_US": 10_000}
+_SLOW_TRANSFER = {"dlm.table.copies.state_transfer.STEP": 16, "dlm.table.copies.state_transfer.STEP_US": 10_000}
 #: With this a node can acknowledge a packet, and leave before it has delivered it.
 _SLOW_DELIVERY = {"vsync.ring.engine_state.DELIVERIES": 1}
 #: A short run has about ten acts. If all were equally likely, two that matter together would seldom meet.

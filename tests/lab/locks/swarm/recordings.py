@@ -8,7 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Any
 
-from dlm.replication import recording
+from dlm.table.copies import recording
 from tests.lab.locks.rules import TableRules
 from tests.lab.ring.simulator.cluster import SimCluster
 from tests.lab.ring.simulator.host import SimNode

@@ -10,8 +10,8 @@ from io import BytesIO
 
 import msgpack
 
-from vsync.replication.entries import Entries, change
-from vsync.replication.link import Machine
+from vsync.replicas.entries import Entries, change
+from vsync.replicas.link import Machine
 
 PLAIN, INVALID, RISKY = "plain", "invalid", "risky"  #: ``apply`` raises nowhere, everywhere, or if it is fragile
 

@@ -12,8 +12,8 @@ from collections.abc import Sequence
 from tests.lab.ring.mutants import FIRST, Mutant
 from tests.lab.ring.states.seeds import run_seed
 from tests.lab.ring.tools.mutant_rates import print_rates
-from vsync.replication.applier import Applier
-from vsync.replication.outbox import Outbox
+from vsync.replicas.applier import Applier
+from vsync.replicas.outbox import Outbox
 from vsync.services.states import start
 from vsync.services.states.catalog import Catalog
 from vsync.services.states.log import Log

@@ -30,9 +30,9 @@ _SHORT = {
     "vsync.services.nodes.DISK_PATIENCE_US": 300_000,
     "vsync.services.states.service.UPLOAD_US": 600_000,
     "vsync.services.states.log.READ_US": 100_000,
-    "vsync.replication.link.LONGEST_PAUSE_S": 0.1,
-    "vsync.replication.applier.SILENT_S": 0.15,
-    "vsync.replication.member.SAVE_AGAIN_S": 0.3,
+    "vsync.replicas.link.LONGEST_PAUSE_S": 0.1,
+    "vsync.replicas.applier.SILENT_S": 0.15,
+    "vsync.replicas.member.SAVE_AGAIN_S": 0.3,
 }
 #: Each with the share of the seeds that shrink it, and its values.
 TINY: dict[str, tuple[float, tuple[int, ...]]] = {
@@ -53,9 +53,9 @@ TINY: dict[str, tuple[float, tuple[int, ...]]] = {
     "vsync.services.states.service.UPLOAD_US": (0.2, (100_000,)),
     "vsync.store.blocks.CACHE_BYTES": (0.7, (0, 100)),
     "vsync.store.store.LISTEN_US": (0.2, (2, 20_000)),
-    "vsync.replication.upload.PIECE_BYTES": (0.7, (20, 60)),
-    "vsync.replication.outbox.BATCH_CALLS": (0.3, (1, 2)),
-    "vsync.replication.gathering.LONGEST_WAIT_S": (0.2, (0, 1)),
+    "vsync.replicas.upload.PIECE_BYTES": (0.7, (20, 60)),
+    "vsync.replicas.outbox.BATCH_CALLS": (0.3, (1, 2)),
+    "vsync.replicas.gathering.LONGEST_WAIT_S": (0.2, (0, 1)),
 }
 
 

@@ -16,7 +16,7 @@ import dlm
 from tests.lab.ring_bench.worker_processes import Handler
 from vsync.client import client
 from vsync.helpers.clock import boot_us
-from vsync.replication.dictionary import ReplicatedDict
+from vsync.replicas.dictionary import ReplicatedDict
 
 KEYS = 1000  #: that are written again and again
 VALUE = bytes(64)

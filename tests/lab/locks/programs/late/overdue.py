@@ -14,7 +14,7 @@ from typing import Any
 
 from dlm import restart_limits
 from dlm.modes import NL
-from dlm.replication.lease import stretched
+from dlm.table.copies.lease import stretched
 from dlm.table.grants.lock import Key, Lock
 from dlm.table.grants.resource import Resource
 from dlm.table.messages import key_of

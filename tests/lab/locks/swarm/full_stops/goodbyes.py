@@ -10,7 +10,7 @@ membership ends without a goodbye (D10). Its failure must affect no name, so tha
 
 from __future__ import annotations
 
-from dlm.replication.saved_table import SavedSummary, saved_summaries
+from dlm.table.copies.saved_table import SavedSummary, saved_summaries
 from tests.lab.locks.programs.incidents import NEVER, Incidents
 from tests.lab.locks.programs.plugin import Programs
 from tests.lab.locks.table_watch import Entered

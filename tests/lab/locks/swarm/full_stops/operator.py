@@ -12,7 +12,7 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
-from dlm.replication.lease import stretched
+from dlm.table.copies.lease import stretched
 from tests.lab.locks.programs.calls import EXPECTED
 from tests.lab.locks.programs.incidents import NEVER, Incidents
 from tests.lab.locks.programs.plugin import Programs

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from dlm.replication.saved_table import SavedSummary, SavedTable, saved_summaries
+from dlm.table.copies.saved_table import SavedSummary, SavedTable, saved_summaries
 from tests.lab.locks.programs.incidents import NEVER, Incidents
 from tests.lab.locks.programs.plugin import Programs
 from tests.lab.locks.table_watch import Entered

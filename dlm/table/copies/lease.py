@@ -1,0 +1,286 @@
+"""Leases: how long lock handles are valid, and when grants may be answered after a failure.
+
+*Lease*: the handles of this node's clients stay valid for this long after a moment at which all members of the
+  primary ring had heard from the node. *Grace period*: a node that vanished without a goodbye may still have valid
+  leases for locks that nobody else knows of. Until they have certainly expired, requests are granted but not
+  answered. Time never changes the table.
+
+The lease may change, and it may differ between nodes until they have agreed on their settings. So each member
+reports two numbers in its entry of the commit token (``LeaseReport``), and all have them with the view. Three rules
+prevent that a lock has two valid holders:
+
+* **A node gives the agreed lease, or else the shortest one in its view.** So whoever was in a ring with a vanished
+  node only waits for its own lease: no lock of that ring is valid for longer.
+* **Locks from before the view are waited for by the longest lease that any member knows.** A node may come from a
+  ring whose members all had longer leases, and hang before it learns of the shorter one. The wait begins when the
+  view is installed, because all have left the earlier rings by then. Afterwards the longer lease is forgotten.
+* **A node stores the longest lease that it knows.** After a restart it does not remember the ring, but it still
+  reports that lease.
+
+The reports have a key of their own (``ASIDE``), beside the ``StateSummary``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import NamedTuple
+
+import msgpack
+
+from dlm.table.copies.surviving_state import StateSummary
+from dlm.table.messages import TAG
+from vsync.quorum.counted_node_list import node_list_of
+from vsync.quorum.policy import newest_primary
+from vsync.service import Host
+from vsync.types.views import Entry, Member, RingId, View
+
+DRIFT = (101, 99)  #: clocks may drift by 1 % in either direction: L·(1+ρ)/(1−ρ)
+COLD_START = "the cluster has just started, and earlier locks may still be held"
+_NO_LIMIT = 1 << 64
+GRANULARITY_US = 1_000  #: timers may fire this much too early
+ASIDE = 0x100 | TAG  #: beside the tags of services, which are single bytes
+
+
+def stretched(lease: int) -> int:
+    """Return the µs on our clock after which ``lease`` µs have certainly passed on any other."""
+    return -(-lease * DRIFT[0] // DRIFT[1]) + GRANULARITY_US
+
+
+class LeaseReport(NamedTuple):
+    """What one member reports, in µs."""
+
+    lease: int  #: from its configuration
+    known: int  #: the longest lease that may still matter; 0 if nobody has locks
+
+    def encode(self) -> bytes:
+        """Return small bytes for the commit token."""
+        packed: bytes = msgpack.packb(tuple(self))
+        return packed
+
+    @classmethod
+    def decode(cls, data: bytes) -> LeaseReport | None:
+        """Reverse ``encode``. Return ``None`` for nonsense."""
+        try:
+            lease, known, *_ = msgpack.unpackb(data)
+        except Exception:  # noqa: BLE001 - whatever a peer's bytes do to the decoder
+            return None
+        sound = type(lease) is int and type(known) is int and 0 < lease <= known
+        return cls(lease, known) if sound else None
+
+
+class Leases(NamedTuple):
+    """What the members of a view have reported."""
+
+    by_node: dict[int, int]
+    known: int  #: the longest of all that may still matter; 0 if nobody has locks
+
+    def given(self, own: int) -> int:
+        """Return how long locks are valid in this view. All members wait for that long, whatever their
+        configuration.
+        """
+        return min([own, *self.by_node.values()])
+
+    def notice(self, name: Callable[[int], str]) -> str:
+        """Return a line for people if configurations differ, else nothing."""
+        shortest, *longer = sorted(set(self.by_node.values())) or [0]
+        if not longer:
+            return ""
+        reports = (
+            f"{lease / 1000:g} at {', '.join(name(node) for node, own in self.by_node.items() if own == lease)}"
+            for lease in (shortest, *longer)
+        )
+        return f"[timing] lease_ms differs: {'; '.join(reports)}. The shortest applies to all; make them equal"
+
+
+def leases_of(entries: Iterable[Entry]) -> Leases:
+    """Return the leases in the entries of a view. A node that does not run the service has no locks and waits for
+    nobody.
+
+    The lease that is agreed in this view is known, too. No member reports it in the first view that has it.
+    """
+    entries = list(entries)
+    agreed = [entry.node_list.settings for entry in entries if entry.node_list is not None]
+    found = {
+        entry.member.node: LeaseReport.decode(entry.announcements.get(ASIDE, b""))
+        for entry in entries
+        if TAG in entry.announcements
+    }
+    reports = {node: report for node, report in sorted(found.items()) if report is not None}
+    known = max((report.known for report in reports.values()), default=0)
+    known = max([known, *(settings.timing.lease for settings in agreed if settings is not None)])
+    return Leases({node: report.lease for node, report in reports.items()}, known)
+
+
+class Lease:
+    """The lease and the grace period of one node. All times are µs of its boot-time clock."""
+
+    def __init__(self, lease: int, former: int = 0, now: int = 0) -> None:
+        """``lease``: from the configuration. ``former``: what this node stored before a restart, if that was longer
+        and may still matter.
+        """
+        self._own = lease  #: no member of the present ring gives a longer one
+        self._lease = lease  #: of the present ring: how long handles are valid
+        self._known = former  #: the longest that was given in earlier rings
+        self._older = now + stretched(former)  #: until then leases of earlier rings may be valid
+        self._stored = lease  #: what the state directory has
+        self.generation = 1  #: a handle is valid only while this is the same as at its grant
+        self.deadline = 0  #: this node has a lease until then, and may decide alone
+        self.grace_until = 0  #: an absent node may have valid leases until then, so grants are not answered yet
+        self.unknown_holders_until = 0  #: until then it is not even known which locks it held
+        self.grace_since = 0  #: when the grace period began
+        self.entered = now  #: of the start, the last regular view, or the end of the catch-up
+        self.vanished: tuple[int, ...] = ()  #: the absent nodes, if they are known
+        self.why = ""  #: the reason for people, if they are not known
+        self.agreed_position = 0  #: names private since this position need no grace period: the absent node knew
+        self.running = False  #: in a primary view and a member: the deadline may move
+        self.alone = False  #: the ring has one node
+        self._last_token = 0  #: when the ring of the current view was last known to be complete
+        self._forming = False
+        self._limit = _NO_LIMIT  #: the deadline does not move beyond it
+        self._before_view = 0  #: the latest deadline that a view has cut short
+        self._before_generation = 0  #: the same for a new generation
+
+    @property
+    def given_until(self) -> int:
+        """No client has been given a later deadline."""
+        return max(self.deadline, self._before_view)
+
+    @property
+    def ever_given_until(self) -> int:
+        """The same, former generations included: a remote client may not know of their end."""
+        return max(self.given_until, self._before_generation)
+
+    def all_over(self, now: int) -> int:
+        """Return when all leases are over that any member has given so far."""
+        return now + stretched(self._longest(now))
+
+    def wait_for_all(self, until: int, now: int, why: str) -> None:
+        """Let a grace period for all names last until then."""
+        self._wait(until, 0, now, (), why)
+
+    def limit_to(self, until: int | None) -> None:
+        """Give no lease beyond this time, or lift that limit."""
+        self._limit = _NO_LIMIT if until is None else until
+        self.deadline = min(self.deadline, self._limit)
+
+    def announced(self) -> None:
+        """The node has left its ring: it reports its state for the next one."""
+        self._forming = True
+
+    def report(self, attempts: Sequence[View], now: int) -> LeaseReport:
+        """Return what this node reports about leases, as if it had also installed these pending views."""
+        known = self._longest(now)
+        return LeaseReport(self._own, max(known, *(leases_of(view.entries.values()).known for view in attempts), 0))
+
+    def _longest(self, now: int) -> int:
+        """Return the longest lease that a lock may still have, as far as this node knows."""
+        return max(self._own, self._known) if now < self._older else self._own
+
+    def on_token(self, host: Host, now: int) -> None:
+        """A token was accepted. Tokens of a ring that is being formed do not count for the one that was left."""
+        if (not self._forming or host.lease_basis is not None) and (last := host.last_token) > self._last_token:
+            self._last_token = last
+        self.renew(host, now)
+
+    def renew(self, host: Host, now: int) -> None:
+        """Store the longest lease, and extend this node's if that is allowed. A ring of one node needs nobody's
+        confirmation.
+        """
+        longest = self._longest(now) if now < self._older else self._own
+        if longest != self._stored:
+            self._stored = longest
+            host.store_lease(longest)
+        if not self.running:
+            return
+        if self.alone and self._forming:
+            return  # it has promised its present lease to the members of the next ring
+        basis = now if self.alone else host.lease_basis
+        if basis is not None and basis + self._lease > self.deadline:
+            deadline = basis + self._lease
+            self.deadline = deadline if deadline < self._limit else self._limit  # faster than min()
+
+    def left_primary(self, old: View, view: View, clean: frozenset[Member], applied: int, now: int) -> None:
+        """A primary ring was left: if a member is absent without a goodbye, wait for its leases.
+
+        ``applied`` is the position of the last regular delivery there. The absent node has the same order up to
+        it, so it agrees about who was master of a name by then.
+        """
+        came = {entry.member for entry in view.entries.values() if entry.old_ring == old.id}
+        gone = tuple(member.node for member in old.members if member not in came and member not in clean)
+        if gone:
+            until = max(self._last_token + stretched(self._own), self._older)
+            self._wait(until, applied, now, gone)
+
+    def entered_primary(self, mine: RingId, summaries: Mapping[int, tuple[Entry, StateSummary]], now: int) -> None:
+        """A node that was not in the ring whose state continues waits from the installation of the view on.
+
+        It need not wait if all members of that ring are here or said goodbye, and nobody still waits for an older
+        one.
+        """
+        states = [(entry, summary) for entry, summary in summaries.values() if summary.complete]
+        best = max((summary.ring for _, summary in states), default=None)
+        if best is not None and best < newest_primary(entry for entry, _ in summaries.values()):
+            best = None  # a newer state existed, and holders of its locks may be absent
+        if best is not None and mine == best:
+            return
+        straight = {entry.member for entry, summary in states if entry.old_ring == best}
+        missing = any(m not in straight for _, summary in states if summary.ring == best for m in summary.members)
+        if best is None or missing or any(summary.waiting for _, summary in summaries.values()):
+            why = "nodes that were members before this node joined are absent" if best is not None else COLD_START
+            known = leases_of(entry for entry, _ in summaries.values()).known
+            self._wait(now + stretched(max(self._own, known)), 0, now, (), why)
+
+    def _wait(self, until: int, applied: int, now: int, gone: tuple[int, ...], why: str = "") -> None:
+        if now >= self.grace_until:
+            self.vanished, self.grace_since = (), now
+        self.vanished, self.why = tuple(sorted({*self.vanished, *gone})), why
+        self.agreed_position = min(self.agreed_position, applied) if now < self.grace_until else applied
+        if not applied:
+            self.unknown_holders_until = max(self.unknown_holders_until, until)
+        self.grace_until = max(self.grace_until, until)
+
+    def installed(self, view: View, current: bool, now: int) -> None:
+        """A regular view was installed; ``current``: it is primary and this node's membership continues.
+
+        It extends nothing: call ``renew`` when the last messages of the old ring have taken their locks.
+        """
+        self._forming = False
+        self._last_token = self.entered = now
+        self.alone = len(view.members) == 1
+        leases = leases_of(view.entries.values())
+        node_list = node_list_of(view.entries)
+        if node_list is not None and node_list.settings is not None:
+            # All members have stored it before any of them installs the view.
+            self._own = self._lease = node_list.settings.timing.lease
+        else:
+            self._lease = leases.given(self._own)
+        self._known, self._older = leases.known, now + stretched(leases.known)
+        self._before_view = self.given_until
+        self.deadline = min(self.deadline, now + self._lease)  # so longer leases of earlier rings end soon
+        self.running = view.primary and current
+        if not self.running:
+            self.deadline = 0  # at once, not when the lease would have expired
+
+    def admitted(self, host: Host, current: bool, now: int) -> None:
+        """The node has caught up in a primary view; ``current``: its handles may be valid again."""
+        self.running, self.entered = current, now
+        self.renew(host, now)
+
+    def new_generation(self) -> None:
+        """End all handles, as the membership has ended or the node leaves. Call this before the lease is extended
+        again.
+        """
+        self.generation += 1
+        self._before_generation = self.ever_given_until
+        self.deadline = 0
+        self.unknown_holders_until = self.grace_until  # the next table no longer has the locks of absent nodes
+        self.agreed_position = 0  # its positions may belong to another history
+
+    def next_deadline(self, pending: bool) -> int | None:
+        """Return when a ring of one must renew its lease, or when deferred grants may be answered."""
+        first = self.grace_until if pending else None
+        # In all other cases ``renew`` would do nothing.
+        if self.running and self.alone and not self._forming and self.deadline < self._limit:
+            renewal = self.deadline - self._lease + self._lease // 4
+            first = renewal if first is None else min(first, renewal)
+        return first

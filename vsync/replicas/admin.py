@@ -1,0 +1,181 @@
+"""Lists, exports, imports and deletes states, without a program that understands them. The calls block."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import time
+from collections.abc import Iterator
+from io import BytesIO
+from typing import Any
+
+import msgpack
+
+from vsync.client.client import Client, Embedded, connect
+from vsync.errors import RequestFailed, SnapshotError
+from vsync.helpers.timeouts import countdown, seconds_to_wait
+from vsync.replicas.importing.file import exported, read
+from vsync.replicas.importing.source import Imported
+from vsync.replicas.link import FIRST_PAUSE_S, FORMER_DAEMON, LONGEST_PAUSE_S, NOWHERE, Answer
+from vsync.replicas.upload import Contents, pieces_of
+from vsync.types.status.states import StateRow
+
+_DELAYS = ("wait", "again", "backpressure", "unknown_service", "busy")
+
+
+def delete_state(
+    node: Client | Embedded | str | os.PathLike[str] | None, name: str, *, timeout: float | None = None
+) -> bool:
+    """Delete a replicated state from the nodes, so that the next program creates it again.
+
+    The calls of members that still have it open raise :exc:`~vsync.NotMember`. Deleting a name also gives up what
+    :exc:`~vsync.StateLost` has reported about it. With asyncio, pass a URL or a node to ``asyncio.to_thread``.
+
+    Args:
+        node: A :class:`~vsync.Client`, an embedded :class:`~vsync.Node`, or what :func:`~vsync.connect` takes.
+        name: The name of the state.
+        timeout: How many seconds to wait. ``None`` sets no limit.
+
+    Returns:
+        Whether the state existed.
+
+    Raises:
+        RequestFailed: This user may not write to the state (code ``denied``), or another program has created
+            or resumed it during the call (``overtaken``).
+        TimeoutError: The call did not complete in time. The state may still be deleted.
+        NotConnected: The daemon is unavailable.
+    """
+    if not isinstance(node, Client | Embedded | str | os.PathLike | None):
+        remedy = "with asyncio, await asyncio.to_thread(vsync.delete_state, url, name)"
+        raise TypeError(f"expected a blocking vsync.Client, a Node or a URL, not {type(node).__name__}; {remedy}")
+    with contextlib.nullcontext(node) if isinstance(node, Client) else connect(node) as client:
+        rest = countdown(timeout)
+        generation = tuple(ask(client, "delete", {"group": name}, timeout)["generation"])
+        ask(client, "delete", {"group": name, "generation": generation}, rest())
+        return generation != NOWHERE
+
+
+def ask(client: Client, verb: str, args: Answer, timeout: float | None, delays: tuple[str, ...] = _DELAYS) -> Any:
+    """Send a request, and repeat it for as long as the node says to wait."""
+    rest, pause, why = countdown(timeout), FIRST_PAUSE_S, ""
+    while True:
+        try:
+            return client.channel.call(
+                "states", verb, args, None if rest() is None else max(rest() or 0, LONGEST_PAUSE_S)
+            )
+        except RequestFailed as error:
+            if error.code not in delays:
+                raise
+            why = FORMER_DAEMON if error.code == "unknown_service" else error.message
+        except TimeoutError:
+            why = "its node is partitioned, or most disks are slow; see vsync check"
+        if rest() == 0:
+            raise TimeoutError(f"the nodes have not answered within {seconds_to_wait(timeout):g} s: {why}")
+        time.sleep(pause)
+        pause = min(2 * pause, LONGEST_PAUSE_S)
+
+
+def list_states(client: Client, timeout: float) -> tuple[list[StateRow], str]:
+    """Return the states that this user may read, and why others may be missing altogether."""
+    rows: list[StateRow] = []
+    while True:
+        page = ask(client, "ls", {"after": rows[-1]["name"] if rows else ""}, timeout)
+        rows += page["states"]
+        if not page["more"]:
+            return rows, page["doubt"]
+
+
+class _Follower:
+    """Makes the requests of a member, and reads none of its events."""
+
+    def __init__(self, client: Client, name: str, timeout: float) -> None:
+        self._client, self._name, self._timeout = client, name, timeout
+        client.join(name, receive=False, timeout=timeout)
+
+    def follow(self, **args: Any) -> Answer:
+        answer: Answer = ask(
+            self._client, "follow", {"group": self._name, "writer": b"admin", **args}, self._timeout
+        )
+        return answer
+
+    def ask(self, verb: str, **args: Any) -> Any:
+        """Raises ``RequestFailed`` with the code ``again`` if it must follow again."""
+        delays = tuple(code for code in _DELAYS if code != "again")
+        return ask(self._client, verb, {"group": self._name, **args}, self._timeout, delays)
+
+
+def export_state(client: Client, name: str, timeout: float) -> tuple[Iterator[bytes], str]:
+    """Return a snapshot file with all confirmed writes, and why the state may lack some."""
+    follower, blocks = _Follower(client, name, timeout), dict[bytes, bytes]()
+    while True:
+        try:
+            return _export(follower, name, blocks)
+        except RequestFailed as error:
+            if error.code not in ("again", "gone"):
+                raise
+
+
+def _export(follower: _Follower, name: str, blocks: dict[bytes, bytes]) -> tuple[Iterator[bytes], str]:
+    def fetch(key: bytes) -> bytes:
+        return blocks.get(key) or blocks.setdefault(key, follower.ask("block", key=key)["data"])
+
+    plan = follower.follow()
+    if not plan["exists"]:
+        raise RequestFailed("unknown", f"there is no state {name!r}")
+    checkpoint, history = plan["checkpoint"], {"generation": plan["generation"], "reloads": plan["reloads"]}
+    pieces, index = list(map(fetch, checkpoint["pieces"])), checkpoint["base"]
+    split = len(pieces) - checkpoint["extra"]
+    queued = [[write] for write in msgpack.Unpacker(BytesIO(b"".join(pieces[split:])), max_buffer_size=0)]
+    while True:
+        for data in (*map(fetch, plan["blocks"]), plan["tail"]):
+            for number, writer, _, _, writes in msgpack.Unpacker(BytesIO(data)):
+                queued += [writes] if writer and writes and number > index else []
+                index = max(index, number)
+        if not plan["last"]:
+            place = plan["since"][0], plan["since"][1], plan["since"][2] + 1
+            return exported(name, plan["cluster"], place, plan["version"], pieces[:split], queued), plan["lost"]
+        plan = follower.follow(index=index, **history)
+        if not plan["exists"] or "checkpoint" in plan:
+            raise RequestFailed("again")
+
+
+def import_state(client: Client, name: str | None, path: str, permissions: int | None, timeout: float) -> str:
+    """Create a state from a file, whether or not that is the newest. Return its name, by default the file's."""
+    try:
+        file = read(path, with_state=True)
+    except OSError as error:
+        raise SnapshotError(f"{path} cannot be read: {error.strerror}") if error.errno else error from None
+    if file is None or file.position is None:
+        raise SnapshotError(f"{path} has no state: it is corrupt, is no snapshot, or was never saved")
+    name, content, upload = file.name if name is None else name, Imported.of(path, file), os.urandom(8)
+    follower = _Follower(client, name, timeout)
+
+    def follow() -> Answer:
+        if (answer := follower.follow())["exists"]:
+            raise RequestFailed("exists", f"the state {name!r} exists; delete it first, or choose another name")
+        return answer
+
+    def step(verb: str, **args: Any) -> None:
+        while True:
+            try:
+                follower.ask(verb, upload=upload, **args)
+                return
+            except RequestFailed as error:
+                if error.code != "again":
+                    raise
+            if verb == "begin" and follower.follow().get("checkpoint", {}).get("id") == upload:
+                return
+            follow()
+
+    since, count, extra = follow()["since"], 0, 0
+    try:
+        step("claim", permissions=permissions)
+        for piece, is_extra in pieces_of(Contents(content.state, content.queued)):
+            step("piece", number=count, data=piece, first=True)
+            count, extra = count + 1, extra + is_extra
+        step("begin", pieces=count, extra=extra, version=content.version, since=since, resumed=True, imported=True)
+    except RequestFailed:
+        with contextlib.suppress(RequestFailed):
+            step("abandon")
+        raise
+    return name

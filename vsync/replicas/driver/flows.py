@@ -1,0 +1,157 @@
+"""The life of a replica, written once for threads, asyncio and the simulator: running, calling and closing.
+
+These coroutines wait only through their ``Runtime``. The runtime of threads blocks and never suspends them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+
+from vsync.client.membership import Membership
+from vsync.client.redial import Redial
+from vsync.client.session_groups import FINISH_S
+from vsync.errors import NotConnected
+from vsync.helpers.forked import close_in_child
+from vsync.ipc.reply import Reply, Signal
+from vsync.replicas.driver.calls import Calls, Options
+from vsync.replicas.driver.runtime import Runtime
+from vsync.replicas.driver.succession import WAIT_S
+from vsync.replicas.outbox import are_over
+
+
+class Driver:
+    """Drives the member of a joined ``group``. Spawn ``run`` once; any other thread or task may call the rest."""
+
+    def __init__(self, runtime: Runtime, group: Membership, redial: Redial, options: Options) -> None:
+        self._runtime = runtime
+        self.calls = Calls(runtime, group, redial, options)
+        self.ended = Reply()  #: settled when ``run`` has returned; its result is the exception that stopped it
+        self._is_closing = self._was_cancelled = False
+        close_in_child(self._on_fork)
+
+    # -- running
+
+    async def run(self) -> None:
+        """Pass the events to the member until it stops. Only this flow calls the program's functions."""
+        calls, runtime = self.calls, self._runtime
+        try:
+            while not calls.succession.may_step():
+                await runtime.wait(calls.succession.may_step, WAIT_S, Signal())
+            while True:
+                try:
+                    event = await runtime.take(calls.inbox, calls.patience())
+                except NotConnected as error:
+                    event = None
+                    calls.reconnect(error)
+                except runtime.cancellation:
+                    if self._was_cancelled:
+                        raise
+                    event = None
+                    self._close_after_cancellation()
+                calls.step(event)
+        except Exception as cause:  # noqa: BLE001 - the program's functions may raise anything; its calls get it
+            left = self.stop(cause)
+            if not calls.is_closed:  # then it has waited already
+                await runtime.wait(left.done, FINISH_S, left)
+        except BaseException as cause:
+            if calls.cause is None:
+                self.stop(cause)
+            raise
+        finally:
+            self.ended.settle(self.calls.cause, None)
+
+    def stop(self, cause: BaseException) -> Reply:
+        """Fail all calls and leave. Return the reply to the leave. ``run`` must not step again."""
+        left = self.calls.group.gone = self.calls.leave()  # first: a caller may answer its error with a new replica
+        self.calls.end(cause)
+        return left
+
+    def _close_after_cancellation(self) -> None:
+        """A shutdown cancels all tasks, including this one, and the program's ``close`` still needs it.
+
+        The shutdown also waits for this task, and the program may never call ``close``, so the replica closes by
+        itself.
+        """
+        self._was_cancelled = True
+        if not self._is_closing:
+            self._runtime.spawn(self._finish_and_leave())
+
+    def _on_fork(self) -> None:
+        self.calls.on_fork()
+        self.ended.settle(None, None)
+
+    # -- calls
+
+    async def call(self, data: bytes | None, timeout: float | None, version: int = 0) -> Reply:
+        """Write, or without ``data`` wait until the copy is up to date. Raises if ``timeout`` expires.
+
+        The answer is returned even if it is an error, because a coroutine cannot raise ``StopIteration``.
+        """
+        calls, reply = self.calls, Reply()
+        busy_s = calls.busy_s()
+        call = calls.start(data, reply.settle, version, timeout is not None)
+        try:
+            if not await self._runtime.wait(reply.done, timeout, reply, call.give_up):
+                raise calls.timed_out(timeout or 0, busy_s, is_write=data is not None)
+        finally:
+            if not reply.settled:
+                call.give_up()
+                calls.inbox.wake()  # ``close`` may be waiting for it
+        return reply
+
+    async def resume(self, timeout: float | None) -> Reply:
+        """As a read, but continue from the best copy if the state is lost."""
+        member, token = self.calls.member, object()
+        member.resuming.add(token)
+        try:
+            return await self.call(None, timeout)
+        finally:
+            member.resuming.discard(token)
+
+    # -- closing
+
+    async def close(self, timeout: float | None) -> None:
+        """Finish the submitted writes and a checkpoint, and leave. Then raise the error of those writes."""
+        try:
+            error = await self._finish(timeout)
+        finally:
+            left, deadline = self.leave(), self._runtime.now() + FINISH_S
+            if await self._runtime.wait(self.ended.done, FINISH_S, self.ended):
+                await self._runtime.wait(left.done, max(deadline - self._runtime.now(), 0), left)
+        if error is not None:
+            raise error
+
+    def leave(self) -> Reply:
+        """Close without waiting. Return the reply to the leave."""
+        self.calls.begin_leaving()
+        return self.calls.leave()
+
+    async def _finish_and_leave(self) -> None:
+        try:
+            await self._finish(FINISH_S)
+        finally:
+            self.leave()
+
+    async def _finish(self, timeout: float | None) -> Exception | None:
+        """A program that always exits soon must still finish its checkpoint, or the log would only grow."""
+        calls, member, self._is_closing = self.calls, self.calls.member, True
+        if calls.error is not None:
+            return None
+        member.closing, earlier, busy_s = True, member.outbox.failure, calls.busy_s()
+        writes = [call for call in member.outbox.calls() if call.is_write]
+        for_writes = None if timeout is None else max(timeout, FINISH_S)  # a short one is no reason to drop them
+        if not await self._while_progressing(partial(are_over, writes), for_writes):
+            return calls.timed_out(for_writes or 0, busy_s, is_write=True)
+        await self._while_progressing(lambda: not member.is_uploading, timeout)
+        return None if member.outbox.failure is earlier else member.outbox.failure
+
+    async def _while_progressing(self, ready: Callable[[], bool], timeout: float | None) -> bool:
+        """Wait until ``ready()``. Return ``False`` if the member makes no progress for a whole ``timeout``."""
+        member = self.calls.member
+        while True:
+            before = member.progress
+            if await self._runtime.wait(ready, timeout, self.calls.stepped):
+                return True
+            if member.progress == before or timeout == 0:
+                return False

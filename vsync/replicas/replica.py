@@ -1,0 +1,240 @@
+"""A copy of a replicated state for programs with threads."""
+
+from __future__ import annotations
+
+import contextlib
+import inspect
+import threading
+from collections.abc import Callable, Coroutine, Iterable
+from concurrent.futures import Future
+from typing import Any, Protocol, Self
+
+from vsync.client.group import Group
+from vsync.client.inbox import Inbox
+from vsync.client.redial import ThreadRedial
+from vsync.client.session_groups import FINISH_S
+from vsync.errors import VsyncError
+from vsync.helpers.timeouts import countdown, seconds_to_wait
+from vsync.ipc.reply import Signal, run_blocking, wait_until
+from vsync.replicas.base import BaseReplica, result_of
+from vsync.replicas.driver.calls import Calls
+from vsync.replicas.driver.flows import Driver
+from vsync.replicas.driver.runtime import Event, ProcessRuntime
+from vsync.replicas.importing.source import SnapshotPath
+from vsync.replicas.link import Machine
+
+
+class Joins(Protocol):
+    """A ``Client`` or a ``Node``."""
+
+    def join(self, group: str, data: bytes | str | None = None, *, permissions: int | None = None) -> Group: ...
+
+
+class _Write(Future[Any]):
+    """A write that was submitted."""
+
+    def cancel(self) -> bool:
+        """It may be at other members already."""
+        return False
+
+    def settle(self, result: Any, error: Exception | None) -> None:
+        self.set_result(result) if error is None else self.set_exception(error)
+
+
+class _ThreadRuntime(ProcessRuntime):
+    """Its waits block the calling thread."""
+
+    thread: threading.Thread  #: the replica's own
+
+    def spawn(self, flow: Coroutine[Any, Any, object]) -> None:
+        self.thread = threading.Thread(target=_run_quietly, args=(flow,), name="vsync-replica", daemon=True)
+        self.thread.start()
+
+    def is_own_thread(self) -> bool:
+        return threading.get_ident() == self.thread.ident and self.thread.is_alive()  # later threads reuse the id
+
+    async def wait(
+        self, ready: Callable[[], object], timeout: float | None, signal: Signal,
+        on_cancel: Callable[[], None] | None = None,
+    ) -> bool:  # fmt: skip
+        return wait_until(ready, timeout, signal)
+
+    async def take(self, inbox: Inbox, timeout: float | None) -> Event | None:
+        return inbox.take(timeout)
+
+
+def _run_quietly(flow: Coroutine[Any, Any, object]) -> None:
+    with contextlib.suppress(BaseException):  # the driver has logged it, and the calls raise it
+        run_blocking(flow)
+
+
+class Replica(BaseReplica):
+    """A copy of your program's state, which the nodes store on their disks and keep equal in all programs.
+
+    The first member creates the state from its ``save``. It then lasts until :func:`~vsync.delete_state`.
+
+    The constructor joins the process group of the same name, and raises the same exceptions as
+    :meth:`vsync.Client.join`. The state arrives later, through ``load``; call :meth:`~vsync.Replica.sync` to wait
+    for it. Leaving the ``with`` block closes the replica.
+
+    The replica's own thread calls ``apply``, ``save`` and ``load``. Call the replica's methods from any other
+    thread. Calls wait while this member has no state or its node has no quorum.
+
+    If the connection to the daemon is lost, the replica reconnects and rejoins with its copy. While it is
+    disconnected, a call raises :exc:`~vsync.NotConnected` when its ``timeout`` expires. A call without a timeout
+    does so after the daemon has been unavailable for 10 seconds, or for the keep time during a planned restart of a
+    local daemon. The replica keeps trying until you close it or its client, or open a new replica in its place.
+    With an embedded node, it reconnects for as long as that node runs, and stops when the node does.
+
+    A new replica takes the place of one in the same process that has the same name and has lost a connection, if
+    both have the same ``apply``, or if both have the same URL and the previous one's latest call raised
+    :exc:`~vsync.NotConnected`. The previous replica then stops.
+
+    Args:
+        node: A :class:`~vsync.Client` or an embedded :class:`~vsync.Node`.
+        name: The name of the state.
+        apply: Called as ``apply(data)`` to apply one write to the state. It must have the same effect at every
+            member. Its return value or exception is passed to the writer.
+        save: Called as ``save()`` to return the state as bytes, or as an iterable of bytes. An iterable is consumed
+            later, so it must be a snapshot that later writes do not affect.
+        load: Called as ``load(data)`` to replace the state with one that ``save`` produced. If it raises an
+            exception, the replica falls back to the previous checkpoint.
+        permissions: The permissions of a new state, which belongs to this user and group. The default is
+            ``0o660``. If the state exists with other ones, the replica is refused.
+        reconnect: If false, the replica stops when it loses its connection.
+        version: The highest version of writes that ``apply`` understands.
+        snapshot: The file or directory that this member had under release 0.6.0. If the nodes do not have the state
+            yet, and the file is proven to be the newest, it is imported. It is never changed.
+
+    Raises:
+        SnapshotError: The ``snapshot`` file cannot be read, or belongs to another state.
+        OutdatedMember: The ``snapshot`` file contains writes of a higher ``version``.
+        TypeError: ``apply``, ``save`` or ``load`` is a coroutine function, or ``version`` is not an integer.
+        ValueError: ``version`` is out of range.
+    """
+
+    def __init__(
+        self,
+        node: Joins,
+        name: str,
+        *,
+        apply: Callable[[bytes], Any],
+        save: Callable[[], bytes | Iterable[bytes]],
+        load: Callable[[bytes], object],
+        permissions: int | None = None,
+        reconnect: bool = True,
+        version: int = 0,
+        snapshot: SnapshotPath = None,
+    ) -> None:
+        if isinstance(node, str | bytes) or not hasattr(node, "join") or inspect.iscoroutinefunction(node.join):
+            remedy = "with asyncio, use AsyncReplica or AsyncReplicatedDict"
+            raise TypeError(
+                f"expected a client from vsync.connect() or a Node, not {type(node).__name__}; {remedy}"
+            )
+        super().__init__(name, Machine(apply, save, load), permissions, reconnect, version, snapshot)
+        options = self._options()
+        group = node.join(name, options.data, permissions=permissions)
+        redial = getattr(node, "redial", None) or ThreadRedial(node, None, group._channel)
+        self._runtime = runtime = _ThreadRuntime()
+        self._running = Driver(runtime, group, redial, options)
+        runtime.spawn(self._driver.run())
+
+    def write(self, data: bytes, timeout: float | None = None, *, version: int = 0) -> Any:
+        """Apply a write at all members, and wait until a quorum of the nodes has it on disk.
+
+        This method raises any exception that ``apply`` raises, and the exceptions of :meth:`~vsync.Replica.sync`.
+        After an exception of the second kind, a write that has already left this program may still be applied, at
+        most once. A write that has not been sent by then is never sent.
+
+        Args:
+            data: The bytes to pass to ``apply``. The limit is 1 MiB minus 128 bytes.
+            timeout: How many seconds to wait. ``None`` sets no limit.
+            version: The version that a member needs in order to understand this write.
+
+        Returns:
+            The value that ``apply`` returned.
+
+        Raises:
+            OutdatedMember: A member with a lower version is present. Nothing was written.
+            ResultLost: The write was applied while this member was far behind, and its result is unavailable.
+            RequestFailed: The state or its owner is at a size limit (code ``quota``), or most disks are full or
+                failing (``no_space``). Nothing was written.
+            MessageTooLarge: ``data`` exceeds the limit.
+            TypeError: ``data`` is not bytes-like.
+            ValueError: ``version`` is negative, or higher than this replica's own version.
+        """
+        return result_of(run_blocking(self._write(data, timeout, version)))
+
+    def submit(self, data: bytes, *, version: int = 0) -> Future[Any]:
+        """Start a write without waiting for it. See :meth:`~vsync.Replica.write` for the arguments.
+
+        The writes of one thread are applied in the order in which they were submitted. Unlike ``write``, this
+        method may be called from the replica's callbacks.
+
+        Returns:
+            A future for the result or the exception of the write. It cannot be cancelled.
+        """
+        future = _Write()
+        self._calls.start(Calls.checked(data), future.settle, version, is_submitted=True)
+        return future
+
+    def sync(self, timeout: float | None = None) -> None:
+        """Wait until this copy contains every write that was confirmed at any member before the call.
+
+        Args:
+            timeout: How many seconds to wait. ``None`` sets no limit.
+
+        Raises:
+            TimeoutError: The call did not complete in time.
+            NotConnected: The daemon is unavailable. See :class:`~vsync.Replica` for how long the call waits first.
+            StateLost: Confirmed writes may be missing. See :meth:`~vsync.Replica.resume`.
+            RequestFailed: The state belongs to another user (code ``denied``), most nodes have no state directory
+                (``no_state_dir``), or a new state does not fit (``quota``, ``no_space``).
+            Diverged: This copy differs from the others, and the replica has stopped.
+            NotMember: The replica is closed, or the state has been deleted.
+            RuntimeError: The call was made from a callback in the replica's own thread.
+        """
+        run_blocking(self._sync(timeout))
+
+    def resume(self, timeout: float | None = None) -> None:
+        """Accept the loss of the newest state, so that all members continue from the best available copy.
+
+        That is the newest of the stored state, this member's copy, and the ``snapshot`` files of the members that
+        are present. Without any, the state begins with this program's ``save``. Call this after
+        :exc:`~vsync.StateLost`. In all other respects, it behaves like :meth:`~vsync.Replica.sync`.
+        """
+        run_blocking(self._resume(timeout))
+
+    def close(self, *, timeout: float | None = FINISH_S) -> None:
+        """Finish the submitted writes and a checkpoint that this member has begun, and leave.
+
+        If the submitted writes fail, the replica still leaves, and then raises their error. When called from a
+        callback, it leaves without waiting. Calling this method again has no effect. A program that exits without
+        it loses no confirmed write.
+
+        Args:
+            timeout: Abandon the writes or the checkpoint after this many seconds without progress. The writes get
+                at least 10 seconds. ``None`` waits forever.
+        """
+        seconds = seconds_to_wait(timeout)
+        if self._runtime.is_own_thread():
+            self._driver.leave()
+        else:
+            run_blocking(self._driver.close(seconds))
+
+    async def _sync(self, timeout: float | None) -> None:
+        self._check_caller()
+        rest = countdown(timeout)
+        if not self._calls.sync_directly(rest()):
+            await super()._sync(rest())
+
+    def _check_caller(self) -> None:
+        if self._runtime.is_own_thread():
+            raise RuntimeError("this call would deadlock the replica's own thread: use submit() in a callback")
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, kind: object = None, *_: object) -> None:
+        with contextlib.suppress(*([VsyncError, TimeoutError] if kind else [])):
+            self.close()
