@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from typing import Any
 
 import dlm
-from dlm.session.loss_log import keep_off_stderr
+from dlm.client.session.loss_log import keep_off_stderr
 from vsync.cli.demo import ActFailed, Stage
 from vsync.helpers.clock import boot_us
 from vsync.testing.local_cluster import die_with_parent

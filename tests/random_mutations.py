@@ -22,7 +22,7 @@ from tests.mutation import reverted
 ROOT = Path(__file__).parents[1]
 #: Patterns of files. A name after a colon selects one function.
 AREAS = {
-    "keeping": """dlm/session/keeping/*.py dlm/node/restarts/*.py dlm/node/requests/keep_requests.py
+    "keeping": """dlm/client/session/keeping/*.py dlm/node/restarts/*.py dlm/node/requests/keep_requests.py
         dlm/*/*/kept_locks.py dlm/node/locks/parked_locks.py dlm/table/grants/overdue.py
         dlm/table/copies/keep_time.py""",
     "leases": """dlm/table/copies/lease.py dlm/table/copies/*_holders.py vsync/ipc/lease_page.py

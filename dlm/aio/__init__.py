@@ -1,10 +1,10 @@
 """Locks for asyncio; see docs/sessions.md."""
 
-from dlm.aio.cancel import CancelOnLost
-from dlm.aio.client import AsyncClient
-from dlm.aio.held import AsyncHeld, AsyncHeldAll, AsyncLoss
-from dlm.aio.lock import AsyncLock, AsyncLockAll, AsyncReentrantLock
-from dlm.aio.recipes import (
+from dlm.client.aio.cancel import CancelOnLost
+from dlm.client.aio.client import AsyncClient
+from dlm.client.aio.held import AsyncHeld, AsyncHeldAll, AsyncLoss
+from dlm.client.aio.lock import AsyncLock, AsyncLockAll, AsyncReentrantLock
+from dlm.client.aio.recipes import (
     AsyncBarrier,
     AsyncCounter,
     AsyncElection,

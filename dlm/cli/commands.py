@@ -21,10 +21,10 @@ from dlm.cli.hold_ages import HoldAges
 from dlm.cli.node_names import node_names
 from dlm.cli.output import fresh_option, in_space, json_option, print_json, print_lock
 from dlm.cli.suspended import describe, suspended_locks
+from dlm.client.session import flows
+from dlm.client.session.replies import suggest_demo
 from dlm.errors import NotStored
 from dlm.recipes import by_name
-from dlm.session import flows
-from dlm.session.replies import suggest_demo
 from dlm.types.names import name_bytes, name_text
 from vsync import __version__
 from vsync.helpers.habits import LateCommands, url_option, with_habits

@@ -18,7 +18,7 @@ from collections.abc import Sequence
 import click
 
 import dlm
-from dlm.session.loss_log import keep_off_stderr
+from dlm.client.session.loss_log import keep_off_stderr
 from vsync.helpers.habits import url_option, with_habits
 from vsync.helpers.text import one_line
 from vsync.helpers.text_table import any_text

@@ -8,8 +8,8 @@ import click
 
 import dlm
 from dlm.cli.output import in_space
+from dlm.client.session.flows import run
 from dlm.recipes import pins
-from dlm.session.flows import run
 from vsync.helpers.habits import url_option
 from vsync.helpers.text_table import say
 

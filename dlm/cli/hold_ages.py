@@ -7,8 +7,8 @@ from the node's history. If the node has forgotten the grant or has never seen i
 from __future__ import annotations
 
 import dlm
-from dlm.session import inspection
-from dlm.session.flows import run
+from dlm.client.session import inspection
+from dlm.client.session.flows import run
 from vsync.helpers.text import duration
 
 MAX_HISTORIES = 32  #: that one command reads, because the node searches all its events for each name

@@ -15,8 +15,8 @@ from dlm.cli.connection import find_node
 from dlm.cli.node_names import node_names
 from dlm.cli.output import fresh_option, in_space, json_option, print_json, print_locks, print_table
 from dlm.cli.recipe_state import folded
-from dlm.session import inspection
-from dlm.session.flows import blocking
+from dlm.client.session import inspection
+from dlm.client.session.flows import blocking
 from dlm.types.names import name_bytes, name_text
 from vsync.helpers.habits import url_option
 from vsync.helpers.option_types import MAX_COUNT

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import dlm
-from dlm.session import inspection
-from dlm.session.flows import run
+from dlm.client.session import inspection
+from dlm.client.session.flows import run
 from dlm.types.names import name_bytes
 from vsync.helpers.text import as_word, process_text
 

@@ -1,5 +1,5 @@
-"""``dlm.Client``: locks for programs with threads."""
+"""The whole client.
 
-from dlm.client.client import Client, Lock, connect
-
-__all__ = ["Client", "Lock", "connect"]
+``session`` has the logic, written once: reconnection, requests, handles, the lock cache and kept locks. The files here
+make ``dlm.Client`` of it, for programs with threads, and ``aio`` makes ``dlm.AsyncClient``.
+"""

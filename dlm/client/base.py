@@ -8,15 +8,15 @@ from typing import Any, Generic, Self
 
 from dlm.client import pickling
 from dlm.client.lock import G, LockAllBase
+from dlm.client.session import replies
+from dlm.client.session.deadline import Keep, Timeout
+from dlm.client.session.flows import Claims
+from dlm.client.session.handle import H
+from dlm.client.session.handle_group import NameAndMode, merged
+from dlm.client.session.lock_client import LockClient
+from dlm.client.session.requests import WhenNoQuorum
 from dlm.recipes.copying import Copyable
 from dlm.recipes.lock_object import none_if_taken
-from dlm.session import replies
-from dlm.session.deadline import Keep, Timeout
-from dlm.session.flows import Claims
-from dlm.session.handle import H
-from dlm.session.handle_group import NameAndMode, merged
-from dlm.session.lock_client import LockClient
-from dlm.session.requests import WhenNoQuorum
 from dlm.types.locks import Mode
 from vsync.ipc.channel import check_client_name
 

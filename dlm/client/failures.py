@@ -6,10 +6,10 @@ import contextlib
 import os
 from typing import Any
 
+from dlm.client.session.deadline import Deadline, Timeout
+from dlm.client.session.lock_client import LockClient
+from dlm.client.session.session import Session
 from dlm.errors import InvalidRequest, LockTimeout
-from dlm.session.deadline import Deadline, Timeout
-from dlm.session.lock_client import LockClient
-from dlm.session.session import Session
 from dlm.types.failures import FailureInfo, Recovery
 
 

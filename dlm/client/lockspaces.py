@@ -6,10 +6,10 @@ import copy
 from typing import Any, Literal, TypeVar
 
 from dlm.arguments import MAX_DELAY_MS, PERMISSIONS, VALUE_LIMIT
+from dlm.client.session.deadline import TRY_PATIENCE_S, Deadline
+from dlm.client.session.lock_client import LockClient
+from dlm.client.session.requests import WhenNoQuorum
 from dlm.errors import InvalidRequest, SpaceBusy
-from dlm.session.deadline import TRY_PATIENCE_S, Deadline
-from dlm.session.lock_client import LockClient
-from dlm.session.requests import WhenNoQuorum
 from dlm.types.lockspaces import SpaceInfo
 
 Answer = Literal["delivery", "stable"]

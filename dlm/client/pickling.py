@@ -11,7 +11,7 @@ import os
 from collections.abc import Callable
 from typing import Any
 
-from dlm.session.lock_client import LockClient
+from dlm.client.session.lock_client import LockClient
 from vsync.ipc.socket_channel import url_of
 
 #: The attributes of ``Client`` and ``AsyncClient`` that belong to the connection. All others are pickled.

@@ -7,22 +7,22 @@ from enum import Enum
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from dlm.client.session import replies
+from dlm.client.session.core.record import Record, Unlock
+from dlm.client.session.core.states import FORKED, GRANTED
+from dlm.client.session.handle import LockHandle
 from dlm.errors import NotConnected
 from dlm.libdlm.callbacks import Callbacks
 from dlm.libdlm.status import Lksb, Status, status_of
 from dlm.modes import COMPATIBLE, PR
-from dlm.session import replies
-from dlm.session.core.record import Record, Unlock
-from dlm.session.core.states import FORKED, GRANTED
-from dlm.session.handle import LockHandle
 from dlm.types.locks import Flag, Mode, Outcome
 from vsync.errors import RequestFailed
 
 if TYPE_CHECKING:
     from threading import RLock
 
-    from dlm.session.core.base_session import BaseSession
-    from dlm.session.session import Session
+    from dlm.client.session.core.base_session import BaseSession
+    from dlm.client.session.session import Session
 
 
 Ast = Callable[[Any], object]

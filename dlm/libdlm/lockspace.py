@@ -22,21 +22,21 @@ from typing import TYPE_CHECKING, Any, TypedDict, Unpack
 
 from dlm import arguments
 from dlm.client.client import Client, HasChannel
+from dlm.client.session import replies
+from dlm.client.session.any_handle import POLL_S
+from dlm.client.session.callbacks import fitted
+from dlm.client.session.conversion import certain_mode
+from dlm.client.session.core.base_session import SERVICE
+from dlm.client.session.core.record import WRITERS
+from dlm.client.session.deadline import GRACE_S, Deadline
+from dlm.client.session.flows import run
+from dlm.client.session.transaction import checked_xid
 from dlm.errors import InvalidRequest, LockBusy, NotConnected, NotHeld
 from dlm.libdlm.callbacks import Callbacks
 from dlm.libdlm.lock import UNCHANGED, Ast, Bast, CallbackLock, OnLost, Unchanged
 from dlm.libdlm.losses import LeaseWatch
 from dlm.libdlm.status import Lksb, Status
 from dlm.modes import CANCEL, FORCEUNLOCK, IVVALBLK, VALBLK, VALUE_DIRECTION, WRITES
-from dlm.session import replies
-from dlm.session.any_handle import POLL_S
-from dlm.session.callbacks import fitted
-from dlm.session.conversion import certain_mode
-from dlm.session.core.base_session import SERVICE
-from dlm.session.core.record import WRITERS
-from dlm.session.deadline import GRACE_S, Deadline
-from dlm.session.flows import run
-from dlm.session.transaction import checked_xid
 from dlm.types.locks import NO_FLAGS, Flag, Holder, LockInfo, Mode, Outcome
 from dlm.types.names import name_bytes
 from vsync.ipc.channel import OnReply

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
-from dlm.session.any_handle import POLL_S
+from dlm.client.session.any_handle import POLL_S
 
 if TYPE_CHECKING:
     from threading import RLock
 
+    from dlm.client.session.session import Session
     from dlm.libdlm.lock import CallbackLock
-    from dlm.session.session import Session
 
 
 LAG_US = 250_000  #: a grant may come before its lease; for so long that is no loss

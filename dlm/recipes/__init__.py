@@ -8,15 +8,15 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, ParamSpec, TypeVar, overload
 
+from dlm.client.session import inspection
+from dlm.client.session.deadline import Keep, Timeout
+from dlm.client.session.flows import blocking, blocking_call
 from dlm.recipes import once
 from dlm.recipes.barrier import Barrier
 from dlm.recipes.counter import Counter
 from dlm.recipes.election import Election
 from dlm.recipes.semaphore import Semaphore
 from dlm.recipes.synchronized import synchronized
-from dlm.session import inspection
-from dlm.session.deadline import Keep, Timeout
-from dlm.session.flows import blocking, blocking_call
 from dlm.types.locks import Mode
 
 P = ParamSpec("P")

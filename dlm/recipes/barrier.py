@@ -11,22 +11,22 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
+from dlm.client.session.any_handle import add_loss
+from dlm.client.session.blocks import Block
+from dlm.client.session.core.states import DAEMON_GONE
+from dlm.client.session.deadline import Deadline, Timeout, checked_timeout
+from dlm.client.session.flows import Claims, blocking_call, run
+from dlm.client.session.handle import LockHandle
+from dlm.client.session.lock_client import LockClient
+from dlm.client.session.replies import LOST_TEXT, recipe_name
+from dlm.client.session.requests import LockRequest
+from dlm.client.session.session import Session
 from dlm.errors import DLMError, InvalidRequest, LockCancelled, LockLost, LockTimeout, NoQuorum, NotConnected
 from dlm.passage import GATE, MAGIC, MAX_PARTIES, PASSAGE, SEAT_SIZE, STATE
 from dlm.permits import FORMER_RECIPE, MISMATCH
 from dlm.recipes.copying import Portable
 from dlm.recipes.former_barrier import FormerRecipe, is_gone
 from dlm.recipes.mistakes import needs_client
-from dlm.session.any_handle import add_loss
-from dlm.session.blocks import Block
-from dlm.session.core.states import DAEMON_GONE
-from dlm.session.deadline import Deadline, Timeout, checked_timeout
-from dlm.session.flows import Claims, blocking_call, run
-from dlm.session.handle import LockHandle
-from dlm.session.lock_client import LockClient
-from dlm.session.replies import LOST_TEXT, recipe_name
-from dlm.session.requests import LockRequest
-from dlm.session.session import Session
 from dlm.types.locks import NO_FLAGS, Flag, Mode
 from dlm.types.names import name_text
 

@@ -11,11 +11,11 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 from dlm.arguments import MAX_RECIPE_NAME
+from dlm.client.session import inspection
+from dlm.client.session.core.dialer import RETRY_S
+from dlm.client.session.lock_client import LockClient
 from dlm.errors import DLMError, InvalidRequest, PermissionDenied
 from dlm.recipes.counter import SUFFIX as COUNTER_SUFFIX
-from dlm.session import inspection
-from dlm.session.core.dialer import RETRY_S
-from dlm.session.lock_client import LockClient
 from dlm.types.locks import Holder, LockInfo, Mode
 from dlm.types.names import NO_NAMES, name_bytes, name_text
 from vsync.types.status import recipes

@@ -11,18 +11,18 @@ import operator
 from contextlib import suppress
 from typing import Any
 
+from dlm.client.session import replies
+from dlm.client.session.blocks import Block
+from dlm.client.session.deadline import FOREVER, GRACE_S, TRY_PATIENCE_S, Deadline, Timeout
+from dlm.client.session.flows import Claims, blocking_call
+from dlm.client.session.handle import LockHandle
+from dlm.client.session.lock_client import LockClient
+from dlm.client.session.requests import LockRequest
+from dlm.client.session.session import Session
 from dlm.errors import InvalidRequest, LockLost, LockTimeout, NotConnected, NotSupported
 from dlm.recipes import pins
 from dlm.recipes.copying import ProcessBound
 from dlm.recipes.mistakes import needs_client
-from dlm.session import replies
-from dlm.session.blocks import Block
-from dlm.session.deadline import FOREVER, GRACE_S, TRY_PATIENCE_S, Deadline, Timeout
-from dlm.session.flows import Claims, blocking_call
-from dlm.session.handle import LockHandle
-from dlm.session.lock_client import LockClient
-from dlm.session.requests import LockRequest
-from dlm.session.session import Session
 from dlm.types.locks import Flag, Mode
 from dlm.types.names import name_bytes, name_text
 from vsync.errors import RequestFailed

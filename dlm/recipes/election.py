@@ -20,6 +20,17 @@ from dataclasses import astuple, dataclass
 from types import MappingProxyType
 from typing import Any, Generic, TypeVar
 
+from dlm.client.session import inspection
+from dlm.client.session.blocks import Block
+from dlm.client.session.deadline import FOREVER, Deadline, Keep, Timeout, checked_keep, checked_max_hold
+from dlm.client.session.flows import Cancellation, Claims, Flow, blocking, blocking_call, run
+from dlm.client.session.handle import LockHandle
+from dlm.client.session.inspection import summary_of
+from dlm.client.session.lock_client import LockClient
+from dlm.client.session.owners.surroundings import server_is_exiting
+from dlm.client.session.replies import in_recipe_terms, recipe_name, with_holders
+from dlm.client.session.requests import LockRequest
+from dlm.client.session.session import Session
 from dlm.errors import (
     InvalidRequest,
     LockBusy,
@@ -33,17 +44,6 @@ from dlm.recipes.copying import ProcessBound
 from dlm.recipes.mistakes import ExplainsMissing, needs_client
 from dlm.recipes.notifier import Notifier
 from dlm.recipes.term import LEADER_HEAD, Term, TermBase, TermEnd, TermEndBase
-from dlm.session import inspection
-from dlm.session.blocks import Block
-from dlm.session.deadline import FOREVER, Deadline, Keep, Timeout, checked_keep, checked_max_hold
-from dlm.session.flows import Cancellation, Claims, Flow, blocking, blocking_call, run
-from dlm.session.handle import LockHandle
-from dlm.session.inspection import summary_of
-from dlm.session.lock_client import LockClient
-from dlm.session.owners.surroundings import server_is_exiting
-from dlm.session.replies import in_recipe_terms, recipe_name, with_holders
-from dlm.session.requests import LockRequest
-from dlm.session.session import Session
 from dlm.types.locks import Flag, Holder, Mode
 from dlm.types.names import name_text
 from vsync.helpers.forked import close_in_child

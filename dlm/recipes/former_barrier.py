@@ -14,14 +14,14 @@ from __future__ import annotations
 from random import Random
 from typing import TYPE_CHECKING
 
+from dlm.client.session.deadline import GRACE_S, Deadline
+from dlm.client.session.flows import Claims
+from dlm.client.session.handle import LockHandle
+from dlm.client.session.requests import LockRequest, first_answered
+from dlm.client.session.session import Session
 from dlm.errors import LockBusy, LockTimeout
 from dlm.passage import LAST_GENERATION, MAGIC, STATE
 from dlm.recipes.notifier import Notifier
-from dlm.session.deadline import GRACE_S, Deadline
-from dlm.session.flows import Claims
-from dlm.session.handle import LockHandle
-from dlm.session.requests import LockRequest, first_answered
-from dlm.session.session import Session
 from dlm.types.locks import Flag, Mode
 
 if TYPE_CHECKING:

@@ -21,14 +21,14 @@ from contextlib import suppress
 from random import Random
 from typing import TYPE_CHECKING, Any
 
+from dlm.client.session.deadline import Deadline
+from dlm.client.session.flows import Claims
+from dlm.client.session.handle import LockHandle
+from dlm.client.session.inspection import Summary, summary_of
+from dlm.client.session.requests import LockRequest, first_answered
+from dlm.client.session.session import Session
 from dlm.errors import LockCancelled, LockLost, NotHeld
 from dlm.permits import Size, permit_name
-from dlm.session.deadline import Deadline
-from dlm.session.flows import Claims
-from dlm.session.handle import LockHandle
-from dlm.session.inspection import Summary, summary_of
-from dlm.session.requests import LockRequest, first_answered
-from dlm.session.session import Session
 from dlm.types.locks import NO_FLAGS, Flag, LockInfo, Mode
 from vsync.helpers.cpython import from_c
 from vsync.ipc.reply import Reply, Signal

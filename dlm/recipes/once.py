@@ -19,16 +19,16 @@ from datetime import timedelta
 from types import FunctionType, MethodType
 from typing import Any, TypeVar, cast
 
+from dlm.client.session import inspection
+from dlm.client.session.deadline import GRACE_S, TRY_PATIENCE_S, Deadline, Keep, Timeout
+from dlm.client.session.flows import Claims
+from dlm.client.session.handle import H, LockHandle
+from dlm.client.session.held import Held
+from dlm.client.session.lock_client import LockClient
 from dlm.errors import DLMError, InvalidRequest, LockTimeout, PermissionDenied
 from dlm.recipes import pins
 from dlm.recipes.deferred_bodies import body_in, discard, exhaust, is_deferred, result_of, wrapped_code
 from dlm.recipes.pins import write_and_release
-from dlm.session import inspection
-from dlm.session.deadline import GRACE_S, TRY_PATIENCE_S, Deadline, Keep, Timeout
-from dlm.session.flows import Claims
-from dlm.session.handle import H, LockHandle
-from dlm.session.held import Held
-from dlm.session.lock_client import LockClient
 from dlm.types.locks import Flag, Mode
 from dlm.types.names import name_bytes, name_text
 from dlm.types.periods import (

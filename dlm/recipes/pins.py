@@ -10,13 +10,13 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Any, TypeVar
 
+from dlm.client.session import inspection, replies
+from dlm.client.session.deadline import GRACE_S, TRY_PATIENCE_S, Deadline, Timeout, checked_timeout
+from dlm.client.session.flows import Claims, Flow
+from dlm.client.session.handle import LockHandle
+from dlm.client.session.lock_client import LockClient
+from dlm.client.session.session import Session
 from dlm.errors import LockTimeout, NotConnected, NotHeld, NotSupported
-from dlm.session import inspection, replies
-from dlm.session.deadline import GRACE_S, TRY_PATIENCE_S, Deadline, Timeout, checked_timeout
-from dlm.session.flows import Claims, Flow
-from dlm.session.handle import LockHandle
-from dlm.session.lock_client import LockClient
-from dlm.session.session import Session
 from dlm.types.locks import Mode
 from vsync.ipc.reply import Signal
 from vsync.types.status.recipes import GROUP, stored_for

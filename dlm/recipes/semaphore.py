@@ -14,25 +14,25 @@ from collections.abc import Sequence
 from types import EllipsisType, MappingProxyType
 from typing import Any, Generic, TypeVar
 
+from dlm.client.session import inspection
+from dlm.client.session.any_handle import AnyHandle
+from dlm.client.session.blocks import Block
+from dlm.client.session.core.record import Released
+from dlm.client.session.deadline import Deadline, Keep, Timeout, checked_keep, checked_max_hold, checked_timeout
+from dlm.client.session.flows import Claims, blocking, blocking_call, run
+from dlm.client.session.handle import H, LockHandle
+from dlm.client.session.held import BlockingHandle, Held
+from dlm.client.session.keeping.verdicts import UNATTENDED
+from dlm.client.session.lock_client import LockClient
+from dlm.client.session.replies import in_recipe_terms, recipe_name, with_holders
+from dlm.client.session.requests import LockRequest
+from dlm.client.session.session import Session
 from dlm.errors import InvalidRequest, LockTimeout
 from dlm.permits import FORMER_RECIPE, MAX_PERMITS, MISMATCH
 from dlm.recipes.copying import Portable
 from dlm.recipes.former_semaphore import FormerRecipe
 from dlm.recipes.lock_object import none_if_taken
 from dlm.recipes.mistakes import ExplainsMissing, NoDecorator, needs_client
-from dlm.session import inspection
-from dlm.session.any_handle import AnyHandle
-from dlm.session.blocks import Block
-from dlm.session.core.record import Released
-from dlm.session.deadline import Deadline, Keep, Timeout, checked_keep, checked_max_hold, checked_timeout
-from dlm.session.flows import Claims, blocking, blocking_call, run
-from dlm.session.handle import H, LockHandle
-from dlm.session.held import BlockingHandle, Held
-from dlm.session.keeping.verdicts import UNATTENDED
-from dlm.session.lock_client import LockClient
-from dlm.session.replies import in_recipe_terms, recipe_name, with_holders
-from dlm.session.requests import LockRequest
-from dlm.session.session import Session
 from dlm.types.locks import LockInfo, Mode
 from dlm.types.names import name_text
 from vsync.errors import RequestFailed

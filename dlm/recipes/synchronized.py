@@ -11,6 +11,7 @@ from collections.abc import Callable
 from types import CodeType
 from typing import Any, ParamSpec, TypeVar, cast
 
+from dlm.client.session.deadline import Timeout, checked_max_hold, checked_timeout
 from dlm.errors import ConfigError
 from dlm.recipes.deferred_bodies import (
     body_in,
@@ -21,7 +22,6 @@ from dlm.recipes.deferred_bodies import (
     may_run_later,
     wrapped_code,
 )
-from dlm.session.deadline import Timeout, checked_max_hold, checked_timeout
 from dlm.types.locks import Mode
 
 P = ParamSpec("P")

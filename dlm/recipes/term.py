@@ -8,14 +8,14 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Generic
 from weakref import ref
 
+from dlm.client.session.any_handle import AnyHandle, LossBase
+from dlm.client.session.core.record import Released, Unlock
+from dlm.client.session.deadline import FOREVER, GRACE_S, Timeout
+from dlm.client.session.flows import Cancellation, Claims, blocking
+from dlm.client.session.handle import H, LockHandle
+from dlm.client.session.held import BlockingHandle, Held, Loss
 from dlm.errors import DLMError, LockLost
 from dlm.recipes.notifier import Notifier
-from dlm.session.any_handle import AnyHandle, LossBase
-from dlm.session.core.record import Released, Unlock
-from dlm.session.deadline import FOREVER, GRACE_S, Timeout
-from dlm.session.flows import Cancellation, Claims, blocking
-from dlm.session.handle import H, LockHandle
-from dlm.session.held import BlockingHandle, Held, Loss
 from dlm.types.locks import Mode
 
 if TYPE_CHECKING:

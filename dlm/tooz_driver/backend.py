@@ -11,11 +11,11 @@ from tooz import ToozError
 from tooz.coordination import OperationTimedOut, ToozConnectionError
 
 from dlm.client.client import Client
+from dlm.client.session.core.states import Event
+from dlm.client.session.deadline import Deadline
+from dlm.client.session.flows import run
+from dlm.client.session.held import Held
 from dlm.errors import DLMError, LockLost, LockTimeout, NotConnected, SessionLost
-from dlm.session.core.states import Event
-from dlm.session.deadline import Deadline
-from dlm.session.flows import run
-from dlm.session.held import Held
 from dlm.tooz_driver.options import Options
 from dlm.types.locks import NO_FLAGS, Flag, Mode
 from dlm.types.names import name_text

@@ -12,8 +12,8 @@ from tooz import ToozError, coordination, utils
 from tooz.coordination import Characteristics, CoordAsyncResult
 from tooz.partitioner import Partitioner
 
-from dlm.session.deadline import Deadline
-from dlm.session.held import Held
+from dlm.client.session.deadline import Deadline
+from dlm.client.session.held import Held
 from dlm.tooz_driver.backend import Backend, translated
 from dlm.tooz_driver.hub import Hub, at_hub
 from dlm.tooz_driver.layout import Record

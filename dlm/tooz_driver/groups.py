@@ -12,12 +12,12 @@ from typing import TypeVar
 
 from tooz.coordination import GroupAlreadyExist, GroupNotCreated
 
+from dlm.client.session.deadline import Deadline
+from dlm.client.session.flows import run
+from dlm.client.session.held import Held
+from dlm.client.session.session import Session
 from dlm.errors import LockTimeout
 from dlm.recipes import pins
-from dlm.session.deadline import Deadline
-from dlm.session.flows import run
-from dlm.session.held import Held
-from dlm.session.session import Session
 from dlm.tooz_driver.backend import Backend
 from dlm.tooz_driver.layout import EXISTS, GROUPS, group_in, group_name
 from dlm.types.locks import Mode

@@ -6,7 +6,7 @@ another time would make a leader that does not act.
 
 from __future__ import annotations
 
-from dlm.session.held import Held
+from dlm.client.session.held import Held
 from dlm.tooz_driver.backend import Backend, gone
 from dlm.tooz_driver.layout import leader_name
 from dlm.types.locks import Mode

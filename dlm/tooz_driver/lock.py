@@ -11,11 +11,11 @@ from weakref import WeakSet
 
 from tooz import ToozError, locking, utils
 
+from dlm.client.session.core.dialer import RETRY_S
+from dlm.client.session.deadline import Deadline
+from dlm.client.session.held import Held
+from dlm.client.session.owners.surroundings import running_generator
 from dlm.errors import LockLost, NotConnected
-from dlm.session.core.dialer import RETRY_S
-from dlm.session.deadline import Deadline
-from dlm.session.held import Held
-from dlm.session.owners.surroundings import running_generator
 from dlm.tooz_driver.backend import Backend, log, translated
 from dlm.tooz_driver.hub import Hub, at_hub, caller
 from dlm.tooz_driver.layout import lock_name

@@ -12,9 +12,9 @@ from typing import NamedTuple
 from tooz import ToozError
 from tooz.coordination import GroupAlreadyExist, GroupNotEmpty, MemberAlreadyExist, MemberNotJoined
 
+from dlm.client.session.deadline import GRACE_S, Deadline
+from dlm.client.session.held import Held
 from dlm.errors import DLMError, LockError, NotConnected
-from dlm.session.deadline import GRACE_S, Deadline
-from dlm.session.held import Held
 from dlm.tooz_driver.backend import POLL_S, Backend, gone, log
 from dlm.tooz_driver.groups import Groups
 from dlm.tooz_driver.layout import Record, member_name

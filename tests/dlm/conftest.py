@@ -36,8 +36,8 @@ def locks(channel: FakeChannel) -> Iterator[dlm.Client]:
 def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
     """The client gives up soon on a reply or a lease that does not come."""
     for module in ("core.base_session", "deadline"):
-        monkeypatch.setattr(f"dlm.session.{module}.GRACE_S", 0.01)
-        monkeypatch.setattr(f"dlm.session.{module}.TRY_PATIENCE_S", 0.05)
+        monkeypatch.setattr(f"dlm.client.session.{module}.GRACE_S", 0.01)
+        monkeypatch.setattr(f"dlm.client.session.{module}.TRY_PATIENCE_S", 0.05)
 
 
 @pytest.fixture

@@ -12,7 +12,7 @@ A late reply needs proof that the lockspace has had ``answer = "stable"`` ever s
 *watermark* for that, which is not part of the table: the highest fencing token that had been issued when a
 lockspace last became stable. It is copied with the table, and a node that gets none takes the highest token so far.
 
-The holder runs the library's own rules (``dlm.session.core.states``). To remove one, the model gives them a wrong
+The holder runs the library's own rules (``dlm.client.session.core.states``). To remove one, the model gives them a wrong
 fact.
 
 The model takes the worst case where that saves states: members always have a whole lease, and the holder reads each
@@ -27,8 +27,8 @@ from dataclasses import dataclass
 from itertools import chain
 from typing import Any, NamedTuple
 
+from dlm.client.session.core import states
 from dlm.modes import EX
-from dlm.session.core import states
 
 __all__ = ["NEEDLESS_LOSS", "PROGRESS_RULES", "RULES", "TWO_HOLDERS", "VALID_AGAIN", "Bounds", "Model", "Result"]
 

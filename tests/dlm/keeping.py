@@ -11,8 +11,8 @@ from random import Random
 from typing import Any
 
 import dlm
+from dlm.client.session.flows import Flow
 from dlm.node.service import DlmService
-from dlm.session.flows import Flow
 from dlm.table.grants.lock import Lock
 from dlm.table.lockspace_options import Options
 from dlm.table.table import Table

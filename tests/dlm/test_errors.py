@@ -7,7 +7,7 @@ import pytest
 import dlm
 import vsync
 from dlm import Mode
-from dlm.session import replies
+from dlm.client.session import replies
 from vsync.errors import RequestFailed
 
 CIRCLE = (

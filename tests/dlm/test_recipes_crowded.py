@@ -5,13 +5,13 @@ import time
 
 import pytest
 
+from dlm.client.session.deadline import FOREVER
+from dlm.client.session.flows import Claims
+from dlm.client.session.handle import LockHandle
+from dlm.client.session.requests import LockRequest
 from dlm.recipes import former_semaphore
 from dlm.recipes.counter import BUSY_S
 from dlm.recipes.pins import FIRST_PAUSE_S
-from dlm.session.deadline import FOREVER
-from dlm.session.flows import Claims
-from dlm.session.handle import LockHandle
-from dlm.session.requests import LockRequest
 from dlm.types.locks import Mode
 from tests.dlm.recipes.crowd import LAYOUTS, LONG_S, SIZE, Crowd
 from tests.waiting import until

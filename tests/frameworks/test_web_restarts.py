@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.dlm.session.restarts.site import KEEP_MS, Site
+from tests.dlm.client.session.restarts.site import KEEP_MS, Site
 from tests.effort import effort
 from tests.frameworks.apps.pauses import is_paused, request_pause, resume
 from tests.frameworks.pages import ROOT, lines, needs

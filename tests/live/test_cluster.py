@@ -14,7 +14,7 @@ import pytest
 
 import dlm
 from dlm.client.client import Client
-from dlm.session.held import Held
+from dlm.client.session.held import Held
 from tests.live.helpers import holder, log_lines, run, start, status, works
 from tests.timers import LiveCluster
 from tests.waiting import until

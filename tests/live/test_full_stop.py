@@ -11,8 +11,8 @@ from functools import partial
 import pytest
 
 import dlm
-from tests.dlm.session.restarts.programs import Programs
-from tests.dlm.session.restarts.site import KEEP_MS, LONG_S, Site, Watch
+from tests.dlm.client.session.restarts.programs import Programs
+from tests.dlm.client.session.restarts.site import KEEP_MS, LONG_S, Site, Watch
 from tests.effort import effort
 from tests.live.disks import fill, small_disk
 from tests.live.helpers import log_lines, run

@@ -5,7 +5,7 @@ import json
 import pytest
 
 import dlm
-from tests.dlm.session.restarts.site import KEEP_MS, LONG_S, Watch
+from tests.dlm.client.session.restarts.site import KEEP_MS, LONG_S, Watch
 from tests.live.disks import fill, small_disk
 from tests.managed.hosts import Hosts
 from tests.waiting import until

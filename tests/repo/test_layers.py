@@ -79,7 +79,7 @@ PURE = (
     "dlm.idle_page", "dlm.restart_limits", "dlm.keep_secrets", "vsync.ipc.remote.lease", "vsync.helpers.arguments",
     "dlm.passage", "dlm.permits",
     "dlm.modes", "dlm.types", "dlm.errors", "dlm.arguments", "dlm.table", "dlm.table.copies", "dlm.node",
-    "vsync.ipc.remote.pace", "dlm.session.core.states",
+    "vsync.ipc.remote.pace", "dlm.client.session.core.states",
 )  # fmt: skip
 FORBIDDEN = {
     "asyncio", "io", "multiprocessing", "os", "pathlib", "random", "secrets", "select", "selectors", "signal",
@@ -246,4 +246,4 @@ def test_no_circle_of_imports_in_the_library_has_more_than_three_files() -> None
             others |= reached[between] if between in others else set()
     circles = {frozenset(other for other in reached[module] if module in reached[other]) for module in paths}
     assert not [sorted(circle) for circle in circles if len(circle) > 3]
-    assert reached["dlm.session.core.states"] == set()
+    assert reached["dlm.client.session.core.states"] == set()

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 import dlm
-from dlm.session.flows import run
+from dlm.client.session.flows import run
 from tests.lab.ring.relay import TcpRelay
 from tests.waiting import until
 

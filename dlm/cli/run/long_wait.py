@@ -14,8 +14,8 @@ from functools import partial
 from dlm.cli.node_names import node_names
 from dlm.cli.run.job import say
 from dlm.client.client import Client
-from dlm.session import replies
-from dlm.session.deadline import GRACE_S
+from dlm.client.session import replies
+from dlm.client.session.deadline import GRACE_S
 from dlm.types.names import name_text
 from dlm.types.why import Why, Withheld, holders_text
 from vsync.ipc.reply import wait_until

@@ -11,13 +11,13 @@ import os
 from collections.abc import Sequence
 
 from dlm.client.client import Client
-from dlm.session import replies
-from dlm.session.deadline import FOREVER, Deadline
-from dlm.session.flows import Claims, blocking_call
-from dlm.session.held import Held
-from dlm.session.requests import LockRequest
-from dlm.session.session import Session
-from dlm.session.transaction import XID_BITS
+from dlm.client.session import replies
+from dlm.client.session.deadline import FOREVER, Deadline
+from dlm.client.session.flows import Claims, blocking_call
+from dlm.client.session.held import Held
+from dlm.client.session.requests import LockRequest
+from dlm.client.session.session import Session
+from dlm.client.session.transaction import XID_BITS
 from dlm.types.locks import Mode
 from vsync.ipc.reply import Reply
 

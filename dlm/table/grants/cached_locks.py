@@ -1,7 +1,7 @@
 """Cached locks, and what they mean for NOQUEUE requests and for deadlock detection.
 
 With CACHE a client keeps a lock after its release until another client wants it
-(``dlm.session.core.lock_cache``). The table cannot see whether such a lock is in use. When somebody asks for it,
+(``dlm.client.session.core.lock_cache``). The table cannot see whether such a lock is in use. When somebody asks for it,
 the client's node either releases the lock or confirms that it is IN_USE (``dlm.node.locks.cached_locks``); from
 then on it is a lock like any other. Until then
 

@@ -10,7 +10,7 @@ import pytest
 
 import dlm
 from dlm.cli import main
-from dlm.session.session import Session
+from dlm.client.session.session import Session
 
 
 @pytest.mark.long
@@ -36,7 +36,7 @@ def test_a_list_of_more_than_ten_thousand_names_is_complete(three: Any) -> None:
 def test_a_list_says_what_it_leaves_out(three: Any, monkeypatch: Any, capsys: Any) -> None:
     locks, *others = (three.client("a") for _ in range(3))
     monkeypatch.setattr(dlm, "connect", lambda *_, **__: others.pop())
-    monkeypatch.setattr("dlm.session.inspection.LS_PAGE", 2)
+    monkeypatch.setattr("dlm.client.session.inspection.LS_PAGE", 2)
     with locks.lock("cut/1"), locks.lock("cut/2"), locks.lock("cut/3"):
         assert len(locks.ls("cut/")) == 3
         for limit, more in (3, False), (2, True):

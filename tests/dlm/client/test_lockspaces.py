@@ -9,7 +9,7 @@ import pytest
 
 import dlm
 import vsync
-from dlm.session.flows import run
+from dlm.client.session.flows import run
 from tests.dlm.client.embedded import single_node
 
 

@@ -3,11 +3,11 @@
 import pytest
 
 import dlm
+from dlm.client.session.core.record import Record
+from dlm.client.session.handle import LockHandle
+from dlm.client.session.keeping.moves import Moves
 from dlm.node.locks.handles import OPEN
 from dlm.node.locks.request_timeouts import SLACK
-from dlm.session.core.record import Record
-from dlm.session.handle import LockHandle
-from dlm.session.keeping.moves import Moves
 from dlm.table.messages import key_of
 from dlm.table.names.history import plain
 from tests.dlm.hold_limits import LIMIT_S, SLACK_S, limited, local_and_remote, passes_on

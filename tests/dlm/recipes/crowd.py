@@ -8,9 +8,9 @@ from concurrent.futures import ThreadPoolExecutor
 import msgpack
 
 import dlm
+from dlm.client.session.core.window import Window
+from dlm.client.session.session import Session
 from dlm.recipes.notifier import Membership
-from dlm.session.core.window import Window
-from dlm.session.session import Session
 from tests.waiting import until
 
 SIZE = 200

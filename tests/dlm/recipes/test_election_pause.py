@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 import dlm
-from dlm.session.deadline import CLOCK
+from dlm.client.session.deadline import CLOCK
 from dlm.testing.clusters import MemoryCluster
 from tests.dlm.client.fakes import InThread
 from tests.waiting import until

@@ -7,11 +7,11 @@ from typing import Any
 import pytest
 
 import dlm
+from dlm.client.session.deadline import Deadline
+from dlm.client.session.flows import Claims, run
 from dlm.passage import MAGIC, STATE
 from dlm.recipes.barrier import BarrierBase
 from dlm.recipes.notifier import Notifier
-from dlm.session.deadline import Deadline
-from dlm.session.flows import Claims, run
 from tests.waiting import until
 
 LONG_S = 20.0
@@ -62,7 +62,7 @@ def test_an_interrupted_party_leaves_nothing(
         raise KeyboardInterrupt
 
     locks = three.client("a")
-    for place in ("dlm.recipes.notifier.Notifier.wait", "dlm.session.requests.LockRequest.if_free"):
+    for place in ("dlm.recipes.notifier.Notifier.wait", "dlm.client.session.requests.LockRequest.if_free"):
         with monkeypatch.context() as patch:
             patch.setattr(place, interrupted)
             with pytest.raises(KeyboardInterrupt):

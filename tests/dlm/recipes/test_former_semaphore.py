@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 import dlm
+from dlm.client.session.inspection import summary_of
 from dlm.recipes.former_semaphore import FormerRecipe
-from dlm.session.inspection import summary_of
 from dlm.testing.clusters import MemoryCluster
 from tests.waiting import until
 

@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 
 import dlm
+from dlm.client.session.deadline import Deadline
+from dlm.client.session.flows import Claims, run
+from dlm.client.session.session import Session
 from dlm.recipes.notifier import Notifier, _Groups, group_of
-from dlm.session.deadline import Deadline
-from dlm.session.flows import Claims, run
-from dlm.session.session import Session
 from vsync.errors import RequestFailed
 from vsync.ipc.channel import OnReply
 

@@ -10,7 +10,7 @@ from zoneinfo import ZoneInfo
 import pytest
 
 import dlm
-from dlm.session import flows
+from dlm.client.session import flows
 from dlm.table.grants.pins import Purpose
 from dlm.testing.clusters import MemoryCluster
 from dlm.types.periods import Periods, decode_record

@@ -3,8 +3,8 @@
 import pytest
 
 import dlm
+from dlm.client.session.deadline import FOREVER
 from dlm.recipes import pins
-from dlm.session.deadline import FOREVER
 from tests.dlm.keeping import LEASE_S
 from tests.dlm.recipes.facts import ANN, BOB, ROOT, FactStage, names_the_disks
 

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 import dlm
-from dlm.session.core.record import Record
-from dlm.session.flows import run
+from dlm.client.session.core.record import Record
+from dlm.client.session.flows import run
 from dlm.testing.clusters import MemoryCluster
 from tests.waiting import until
 

@@ -7,7 +7,7 @@ deliver it until the token tells them that the SAFE message is stable.
 import pytest
 
 import dlm
-from dlm.session.deadline import Deadline
+from dlm.client.session.deadline import Deadline
 from tests.dlm.keeping import LEASE_S, TIMING, KeepStage
 from tests.lab.ring.frame_faults import TYPE_AT
 from vsync.wire.frames import FrameType

@@ -36,8 +36,8 @@ from collections import defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
+from dlm.client.session.conversion import both
 from dlm.modes import COMPATIBLE, NAMES
-from dlm.session.conversion import both
 from dlm.types.locks import Mode
 from tests.lab.locks.calls import BUSY, PASSING, Handle, History, Note, Op, Problem, Result, Verb, What, read
 

@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 
 import dlm
+from dlm.client.session.flows import Flow
 from dlm.modes import MODES
-from dlm.session.flows import Flow
 from dlm.types.locks import LOW_LEVEL, Flag
 from tests.dlm.stage import IDLE, Stage
 from tests.lab.locks.mutants import CALM, DEATHS

@@ -1,6 +1,6 @@
 """The checker counts conversions as the library's documented rule does."""
 
-from dlm.session.core.states import FORGOTTEN_AFTER_US
+from dlm.client.session.core.states import FORGOTTEN_AFTER_US
 from tests.lab.locks.programs.late.looks import Looks
 
 CONVERTED_AT = FORGOTTEN_AFTER_US // 2

@@ -12,7 +12,7 @@ import msgpack
 import pytest
 
 import vsync
-from tests.dlm.session.scenarios.steps import Stepper, Strike
+from tests.dlm.client.session.scenarios.steps import Stepper, Strike
 from tests.timers import LiveCluster
 from tests.waiting import until
 from vsync.client.send_buffer import SendBuffer

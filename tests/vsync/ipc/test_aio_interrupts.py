@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from tests.dlm.session.scenarios.steps import Stepper
+from tests.dlm.client.session.scenarios.steps import Stepper
 from tests.in_loop import in_loop, turns
 from tests.vsync.ipc.interrupts import on_arrival
 from vsync.ipc.aio import LocalLoopChannel, SocketLoopChannel

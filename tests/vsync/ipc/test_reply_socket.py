@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from tests.dlm.session.scenarios.steps import Stepper
+from tests.dlm.client.session.scenarios.steps import Stepper
 from tests.mutation import fails_with, reverted
 from tests.waiting import until
 from vsync.core import outputs

@@ -9,7 +9,7 @@ import os
 import sys
 import threading
 
-from dlm.session.core import states
+from dlm.client.session.core import states
 from tests.dlm.client.idioms import async_idioms, idioms  # noqa: F401 - they register themselves
 from tests.dlm.client.idioms.run import CUES, IDIOMS, LIMIT_S, Run
 from tests.waiting import until

@@ -14,9 +14,9 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from dlm import errors
-from dlm.aio.recipes import AsyncBarrier
+from dlm.client.aio.recipes import AsyncBarrier
+from dlm.client.session.flows import Claims
 from dlm.recipes.barrier import Passage
-from dlm.session.flows import Claims
 from tests.lab.locks.programs.process import Interrupted
 from tests.lab.locks.programs.program import Program
 from vsync.testing.violation import Violation

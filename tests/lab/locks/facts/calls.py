@@ -15,10 +15,10 @@ from random import Random
 from typing import Any
 
 from dlm import errors
-from dlm.aio.held import AsyncHeld
+from dlm.client.aio.held import AsyncHeld
+from dlm.client.session import replies
+from dlm.client.session.flows import Flow
 from dlm.recipes.pins import accept_loss, write_and_release
-from dlm.session import replies
-from dlm.session.flows import Flow
 from dlm.types.locks import Mode
 from tests.lab.locks.facts.histories import Change, Register, Sum
 from tests.lab.locks.programs.process import SECOND, Interrupted

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 
+from dlm.client.session.flows import Flow
 from dlm.node.service import DlmService
-from dlm.session.flows import Flow
 from dlm.table.copies.stored_facts import STORE
 from tests.lab.locks.facts.calls import Call, Facts
 from tests.lab.locks.facts.plan import Plan

@@ -6,9 +6,9 @@ from copy import copy
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
-from dlm.session.core.record import Record
-from dlm.session.core.states import GRANTED
-from dlm.session.handle import LockHandle
+from dlm.client.session.core.record import Record
+from dlm.client.session.core.states import GRANTED
+from dlm.client.session.handle import LockHandle
 from tests.lab.locks.programs.late.looks import Looks
 from tests.lab.locks.simulated_clients import join_name
 

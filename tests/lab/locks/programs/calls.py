@@ -13,15 +13,15 @@ from contextlib import AbstractAsyncContextManager, AsyncExitStack, contextmanag
 from typing import Any, TypeVar
 
 from dlm import errors
-from dlm.aio.client import AsyncClient
-from dlm.aio.held import AsyncHandle, AsyncHeld
-from dlm.aio.lock import AsyncLock
-from dlm.aio.recipes import AsyncElection, AsyncPermit, AsyncTerm
+from dlm.client.aio.client import AsyncClient
+from dlm.client.aio.held import AsyncHandle, AsyncHeld
+from dlm.client.aio.lock import AsyncLock
+from dlm.client.aio.recipes import AsyncElection, AsyncPermit, AsyncTerm
+from dlm.client.session.core.lock_cache import MODES as CACHED
+from dlm.client.session.core.record import WRITERS
+from dlm.client.session.flows import Flow
+from dlm.client.session.handle import LockHandle
 from dlm.modes import QUECVT_FROM, is_down
-from dlm.session.core.lock_cache import MODES as CACHED
-from dlm.session.core.record import WRITERS
-from dlm.session.flows import Flow
-from dlm.session.handle import LockHandle
 from dlm.types.locks import NO_FLAGS, Flag, Mode
 from tests.lab.locks.programs.beliefs import Belief
 from tests.lab.locks.programs.channels import RemoteChannel

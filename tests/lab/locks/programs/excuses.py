@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from dlm.session.core.states import FORGOTTEN
+from dlm.client.session.core.states import FORGOTTEN
 from tests.lab.locks.programs.beliefs import Belief
 from tests.lab.locks.programs.channels import SimChannel
 from tests.lab.locks.programs.incidents import Incidents

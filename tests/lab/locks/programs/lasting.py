@@ -5,8 +5,8 @@ COUNTER  The sums that a counter returns rise, unless the table was lost. ``test
 
 from __future__ import annotations
 
-from dlm.aio.held import AsyncHandle, AsyncHeld
-from dlm.aio.recipes import AsyncCounter
+from dlm.client.aio.held import AsyncHandle, AsyncHeld
+from dlm.client.aio.recipes import AsyncCounter
 from dlm.types.locks import Flag, Mode
 from tests.lab.locks.programs.calls import RandomCalls
 from tests.lab.locks.programs.process import SECOND

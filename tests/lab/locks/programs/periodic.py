@@ -6,7 +6,7 @@ ONCE  A job does not run in a period that has a confirmed run, unless the lock t
 
 from __future__ import annotations
 
-from dlm.aio.held import AsyncHeld
+from dlm.client.aio.held import AsyncHeld
 from tests.lab.locks.programs.calls import RandomCalls
 from tests.lab.locks.programs.names import JOB, SPARE_JOB
 from tests.lab.locks.programs.program import Program

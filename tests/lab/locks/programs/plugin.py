@@ -7,9 +7,9 @@ from collections.abc import Callable, Mapping
 from random import Random
 from typing import Any
 
+from dlm.client.session.handle import LockHandle
+from dlm.client.session.loss_log import forget_unwritten, keep_off_stderr
 from dlm.node.service import DlmService
-from dlm.session.handle import LockHandle
-from dlm.session.loss_log import forget_unwritten, keep_off_stderr
 from dlm.types.locks import Mode
 from tests.lab.locks.programs.beliefs import Belief
 from tests.lab.locks.programs.calls import RandomCalls

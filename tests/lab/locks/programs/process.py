@@ -15,10 +15,10 @@ from contextvars import Context
 from random import Random
 from typing import Any, TypeVar
 
-from dlm.session.core.window import Window
-from dlm.session.deadline import CLOCK
-from dlm.session.flows import CANCEL_SCOPE, Flow, Owner
-from dlm.session.janitor import do
+from dlm.client.session.core.window import Window
+from dlm.client.session.deadline import CLOCK
+from dlm.client.session.flows import CANCEL_SCOPE, Flow, Owner
+from dlm.client.session.janitor import do
 from vsync.ipc.reply import Signal
 from vsync.testing.scheduler import Scheduler
 from vsync.testing.violation import Violation

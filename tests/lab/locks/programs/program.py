@@ -6,13 +6,13 @@ import math
 from random import Random
 from typing import TYPE_CHECKING
 
-from dlm.aio.client import AsyncClient
-from dlm.aio.connections import LoopConnection
+from dlm.client.aio.client import AsyncClient
+from dlm.client.aio.connections import LoopConnection
 from dlm.client.base import ClientBase
+from dlm.client.session.any_handle import AnyHandle
+from dlm.client.session.handle import LockHandle
 from dlm.errors import NotConnected
 from dlm.keep_secrets import SECRET_BYTES
-from dlm.session.any_handle import AnyHandle
-from dlm.session.handle import LockHandle
 from tests.lab.locks.programs.beliefs import Belief
 from tests.lab.locks.programs.channels import LocalChannel, RemoteChannel, Seat, SimChannel
 from tests.lab.locks.programs.process import Process

@@ -17,12 +17,12 @@ from random import Random
 from typing import TYPE_CHECKING, Any, TypeVar
 from unittest.mock import patch
 
-from dlm.aio.client import AsyncClient
-from dlm.aio.lock import AsyncLock
-from dlm.aio.recipes import AsyncElection, AsyncSemaphore
-from dlm.session.core.record import Record
-from dlm.session.flows import Flow
-from dlm.session.loss_log import LOCKS_LOG
+from dlm.client.aio.client import AsyncClient
+from dlm.client.aio.lock import AsyncLock
+from dlm.client.aio.recipes import AsyncElection, AsyncSemaphore
+from dlm.client.session.core.record import Record
+from dlm.client.session.flows import Flow
+from dlm.client.session.loss_log import LOCKS_LOG
 from dlm.types.locks import LockReport
 from vsync.testing.violation import Violation
 
@@ -35,9 +35,9 @@ R = TypeVar("R")
 LEVELS = (logging.NOTSET, logging.NOTSET, logging.NOTSET, logging.WARNING, logging.INFO, logging.DEBUG)
 #: The real pauses would outlast most seeds.
 SHORT_POLLS = {
-    "dlm.session.reporting.observer.POLL_US": 50_000,
-    "dlm.session.reporting.observer.ALERT_POLL_US": 10_000,
-    "dlm.session.reporting.observer.LOCKS_PER_POLL": 3,
+    "dlm.client.session.reporting.observer.POLL_US": 50_000,
+    "dlm.client.session.reporting.observer.ALERT_POLL_US": 10_000,
+    "dlm.client.session.reporting.observer.LOCKS_PER_POLL": 3,
 }
 #: The calls that are reported, and as what.
 CALLS = (

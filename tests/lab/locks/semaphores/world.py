@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from dlm import errors
-from dlm.aio.recipes import AsyncPermit, AsyncSemaphore
+from dlm.client.aio.recipes import AsyncPermit, AsyncSemaphore
 from dlm.modes import PERMIT
 from dlm.node.service import DlmService
 from dlm.permits import MISMATCH, Size

@@ -106,7 +106,7 @@ TINY: dict[str, tuple[Value, ...]] = {
     "vsync.core.admission.LEAST_WINDOW": (1,),
     "vsync.core.admission.MOST_WINDOW": (1, 2),
     "vsync.core.admission.RECENT_US": (1_000,),
-    "dlm.session.core.window.FIRST_SIZE": (0, 1),
+    "dlm.client.session.core.window.FIRST_SIZE": (0, 1),
     # shares of users
     "dlm.table.protocol.MAX_SPACES": (3, 4),
     "dlm.table.protocol.MAX_PER_USER": (1,),
@@ -120,8 +120,8 @@ TINY: dict[str, tuple[Value, ...]] = {
     "dlm.recipes.former_semaphore.POLL_MS": (5, 20),
     "dlm.recipes.former_semaphore.FEW_SESSIONS": (1,),
     # clients that rest
-    "dlm.session.keeping.keeper.IDLE_TICKS": (0, 1),
-    "dlm.session.keeping.renewal.RESTING_KEEP_LEASES": (1,),
+    "dlm.client.session.keeping.keeper.IDLE_TICKS": (0, 1),
+    "dlm.client.session.keeping.renewal.RESTING_KEEP_LEASES": (1,),
     # warnings before a restart
     "dlm.restart_limits.MAX_KEPT_PER_NODE": (1,),
     "dlm.restart_limits.MAX_REMOTE_HOLDERS": (0,),
@@ -157,12 +157,12 @@ SMALL_CAPS: Budgets = {"dlm.restart_limits.MAX_OVERDUE": 3, "dlm.restart_limits.
 #: tickets, overdue locks and forgotten handles. The real ones would outlast a simulated keep time.
 SHORT_PAUSES: Budgets = {
     "dlm.restart_limits.OVERDUE_US": 450_000,
-    "dlm.session.keeping.keeps.TICKET_AFTER_US": 75_000,
-    "dlm.session.keeping.keeper.TICKET_TICK_US": 37_500,
-    "dlm.session.core.states.FORGOTTEN_AFTER_US": 300_000,
-    "dlm.session.core.dialer.RETRY_S": 0.025,
-    "dlm.session.core.dialer.LONGEST_RETRY_S": 0.15,
-    "dlm.session.keeping.moves.LONGEST_PAUSE_S": 0.04,
+    "dlm.client.session.keeping.keeps.TICKET_AFTER_US": 75_000,
+    "dlm.client.session.keeping.keeper.TICKET_TICK_US": 37_500,
+    "dlm.client.session.core.states.FORGOTTEN_AFTER_US": 300_000,
+    "dlm.client.session.core.dialer.RETRY_S": 0.025,
+    "dlm.client.session.core.dialer.LONGEST_RETRY_S": 0.15,
+    "dlm.client.session.keeping.moves.LONGEST_PAUSE_S": 0.04,
     "vsync.ipc.remote.admission.TICK_US": 7_500,
     "vsync.ipc.remote.admission.BUDGET_US": 1_500,
     "vsync.ipc.remote.admission.ANSWER_US": 37_500,

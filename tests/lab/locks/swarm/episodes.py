@@ -11,7 +11,7 @@ from functools import partial
 from random import Random
 from typing import Any
 
-from dlm.aio.held import AsyncHeld
+from dlm.client.aio.held import AsyncHeld
 from dlm.modes import NL
 from tests.lab.locks.programs.beliefs import Belief
 from tests.lab.locks.programs.incidents import Incidents

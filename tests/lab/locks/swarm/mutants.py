@@ -12,6 +12,12 @@ from __future__ import annotations
 import sys
 from collections.abc import Sequence
 
+from dlm.client.session import conversion
+from dlm.client.session.core import states
+from dlm.client.session.core.kept import Kept
+from dlm.client.session.handle import LockHandle
+from dlm.client.session.keeping.keeps import Keeps
+from dlm.client.session.keeping.moves import Moves
 from dlm.node.failures.goodbye_wait import GoodbyeWait
 from dlm.node.failures.node_fencing import Fencing
 from dlm.node.failures.recovery import FailureRecovery
@@ -31,12 +37,6 @@ from dlm.node.restarts.saving import Saving
 from dlm.node.restarts.stalled_holders import StalledHolders
 from dlm.node.service import DlmService
 from dlm.node.transitions import Transitions
-from dlm.session import conversion
-from dlm.session.core import states
-from dlm.session.core.kept import Kept
-from dlm.session.handle import LockHandle
-from dlm.session.keeping.keeps import Keeps
-from dlm.session.keeping.moves import Moves
 from dlm.table.copies import saved_table, surviving_state
 from dlm.table.copies.former_holders import FormerHolders
 from dlm.table.copies.keep_time import KeepTime

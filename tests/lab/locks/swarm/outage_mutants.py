@@ -2,20 +2,20 @@
 
 from __future__ import annotations
 
+from dlm.client.session.any_handle import AnyHandle
+from dlm.client.session.core import states
+from dlm.client.session.core.kept import Kept
+from dlm.client.session.core.record import Record
+from dlm.client.session.handle import LockHandle
+from dlm.client.session.keeping import keeps, verdicts
+from dlm.client.session.keeping.keeps import Keeps
+from dlm.client.session.keeping.verdicts import Verdicts
 from dlm.node.inspection import listing
 from dlm.node.locks.kept_locks import KeptLocks
 from dlm.node.locks.operations import Operations
 from dlm.node.locks.parked_locks import ParkedLocks
 from dlm.node.operators.breaks import Breaks
 from dlm.recipes import once, pins
-from dlm.session.any_handle import AnyHandle
-from dlm.session.core import states
-from dlm.session.core.kept import Kept
-from dlm.session.core.record import Record
-from dlm.session.handle import LockHandle
-from dlm.session.keeping import keeps, verdicts
-from dlm.session.keeping.keeps import Keeps
-from dlm.session.keeping.verdicts import Verdicts
 from dlm.table import lockspace_messages
 from dlm.table.copies import saved_table
 from dlm.table.copies.state_transfer import Donor

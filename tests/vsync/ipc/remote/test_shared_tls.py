@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from tests.dlm.session.scenarios.steps import Stepper, strike
+from tests.dlm.client.session.scenarios.steps import Stepper, strike
 from tests.mutation import fails_with, reverted
 from tests.vsync.ipc.interrupts import JobTimeout, asynchronous, on_arrival
 from tests.waiting import until

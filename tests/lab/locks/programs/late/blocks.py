@@ -11,8 +11,8 @@ from contextlib import AbstractAsyncContextManager, suppress
 from typing import NamedTuple
 
 from dlm import errors
-from dlm.aio.client import AsyncClient
-from dlm.aio.held import AsyncHandle, AsyncHeld
+from dlm.client.aio.client import AsyncClient
+from dlm.client.aio.held import AsyncHandle, AsyncHeld
 from dlm.types.locks import Mode
 from tests.lab.locks.programs.beliefs import Belief
 from tests.lab.locks.programs.late.holders import Outlasting

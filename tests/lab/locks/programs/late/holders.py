@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import Any
 
 from dlm import errors
-from dlm.aio.client import AsyncClient
-from dlm.aio.held import AsyncHandle, AsyncHeld
-from dlm.aio.lock import AsyncLock
-from dlm.session.core import states
+from dlm.client.aio.client import AsyncClient
+from dlm.client.aio.held import AsyncHandle, AsyncHeld
+from dlm.client.aio.lock import AsyncLock
+from dlm.client.session.core import states
 from dlm.types.locks import Mode
 from tests.lab.locks.programs.beliefs import would_be_valid
 from tests.lab.locks.programs.calls import PERMITS

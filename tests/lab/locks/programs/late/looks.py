@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from dlm.session.core import states
+from dlm.client.session.core import states
 
 DRIFT = 0.97  #: Of a time that another clock measures.
 

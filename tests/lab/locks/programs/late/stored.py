@@ -5,8 +5,8 @@ from __future__ import annotations
 from contextlib import suppress
 
 from dlm import errors
-from dlm.aio.client import AsyncClient
-from dlm.aio.held import AsyncHandle, AsyncHeld
+from dlm.client.aio.client import AsyncClient
+from dlm.client.aio.held import AsyncHandle, AsyncHeld
 from dlm.types.locks import Mode
 from tests.lab.locks.programs.calls import EXPECTED
 from tests.lab.locks.programs.late.holders import Outlasting

@@ -16,8 +16,8 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from dlm import restart_limits
-from dlm.session.core import states
-from dlm.session.keeping import keeps
+from dlm.client.session.core import states
+from dlm.client.session.keeping import keeps
 from dlm.table.grants.lock import NOBODY
 from dlm.table.messages import key_of
 from tests.lab.locks.programs.beliefs import Belief

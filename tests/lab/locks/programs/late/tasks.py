@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
-from dlm.aio.client import AsyncClient
-from dlm.aio.held import AsyncHandle, AsyncHeld
+from dlm.client.aio.client import AsyncClient
+from dlm.client.aio.held import AsyncHandle, AsyncHeld
+from dlm.client.session.core.record import WRITERS
 from dlm.errors import InvalidRequest
-from dlm.session.core.record import WRITERS
 from dlm.types.locks import Mode
 from tests.lab.locks.programs.calls import EXPECTED, RandomCalls
 from tests.lab.locks.programs.late.overdue import OverdueRule

@@ -12,8 +12,8 @@ from functools import partial
 from typing import Any
 
 from dlm import Mode, errors
-from dlm.aio.held import AsyncHandle, AsyncHeld
-from dlm.session.core.window import Unsent
+from dlm.client.aio.held import AsyncHandle, AsyncHeld
+from dlm.client.session.core.window import Unsent
 from tests.lab.locks.programs.process import Interrupted
 from tests.lab.locks.programs.program import Program
 from tests.lab.locks.swarm.overload.scripts import SECOND

@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from random import Random
 
+from dlm.client.session.core import window
 from dlm.node import jobs
-from dlm.session.core import window
 from tests.lab.locks.swarm.budgets import Budgets
 from tests.lab.ring.simulator.slow_cpu import PAIR_US, CpuOptions
 from vsync.core import admission
@@ -21,7 +21,7 @@ SCALED: Budgets = {
     "vsync.core.admission.LEAST": admission.LEAST // SCALE,
     "vsync.core.admission.LEAST_WINDOW": admission.LEAST_WINDOW // SCALE,
     "vsync.core.admission.MOST_WINDOW": admission.MOST_WINDOW // SCALE,
-    "dlm.session.core.window.FIRST_SIZE": window.FIRST_SIZE // SCALE,
+    "dlm.client.session.core.window.FIRST_SIZE": window.FIRST_SIZE // SCALE,
     "dlm.node.jobs.WINDOW": jobs.WINDOW // SCALE,
     "vsync.ring.ordering.forwarding.BYTES_UNDER_WAY": forwarding.BYTES_UNDER_WAY // SCALE,
     "vsync.types.limits.MESSAGES": limits.MESSAGES // SCALE,

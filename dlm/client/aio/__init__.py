@@ -1,0 +1,1 @@
+"""``dlm.AsyncClient``: the client for asyncio. It shares its logic with the client for threads."""

@@ -1,0 +1,315 @@
+"""What the sessions of a client share: its options, its kept locks, its callbacks, and its end.
+
+The program gets no new lock while it relies on one that has ended with a previous session.
+"""
+
+from __future__ import annotations
+
+import array  # noqa: F401 - Python 3.15 would import it on connecting, when the packages may be out of reach
+import contextlib
+import itertools
+import logging
+import math
+import os
+import weakref
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Literal, TypeVar
+
+from dlm.client.session import replies
+from dlm.client.session.callbacks import HandleWatch
+from dlm.client.session.core.dialer import Dialer
+from dlm.client.session.core.record import Record
+from dlm.client.session.deadline import GRACE_S, Deadline, Keep, Timeout, checked_keep, checked_timeout
+from dlm.client.session.flows import CANCEL_SCOPE, Cancellation, Driver, Flow
+from dlm.client.session.janitor import Note
+from dlm.client.session.keeping.keeper import Keeper
+from dlm.client.session.loss_log import LOCKS_LOG, SESSIONS_LOG, LossLog, is_enabled
+from dlm.client.session.owners.client_blocks import ClientBlocks
+from dlm.client.session.owners.surroundings import server_is_exiting, server_is_starting
+from dlm.client.session.session import Session
+from dlm.errors import ConfigError, NotConnected
+from dlm.keep_secrets import SECRET_BYTES
+from vsync.helpers.forked import close_in_child
+from vsync.ipc.portability import require_gil
+
+if TYPE_CHECKING:
+    from dlm.client.session.reporting.observer import Observer
+    from dlm.types.locks import LockReport
+    from vsync.ipc.channel import Channel
+
+Dropped = Literal["keep", "release"]
+
+FLUSH_S = 1.0  #: how long closing waits until the daemon has read the last requests
+
+_R = TypeVar("_R")
+_START_POLL_S = 0.2
+
+
+class Users:
+    """All clients of one connection refer to this, and nothing else does. So it ends with the last of them."""
+
+
+class _Unused(Note):
+    """Refers to the ``Users`` of a connection."""
+
+    connection: Connection
+
+    def sweep(self) -> None:
+        """Close the connection as soon as it holds nothing. Callbacks for its state keep it open."""
+        connection = self.connection
+
+        def close_if_empty() -> float | None:
+            session, keeper = connection.session, connection.keeper
+            if connection.closed or connection.on_state or session is None or session.foreign:
+                return None
+            has_handles = session.registered and not session.closed
+            if has_handles or keeper.locks or keeper.releasing:
+                return GRACE_S
+            connection.watch.driver.spawn(connection.close)
+            return None
+
+        if not connection.closed:
+            connection.watch.driver.worker("dlm-closer", close_if_empty)()
+
+
+class Connection(Dialer[Session]):
+    """That of a client and of its views. ``dlm.Client`` explains the options."""
+
+    def __init__(
+        self,
+        new_driver: Callable[[], Driver],
+        new_channel: Callable[[], Flow[Channel]],
+        patience: Timeout,
+        reconnect: bool,
+        dropped: Dropped,
+        keep: Keep = None,
+    ) -> None:
+        if dropped not in ("keep", "release"):
+            raise ConfigError(f"dropped must be 'keep' or 'release', not {dropped!r}")
+        with replies.connecting():
+            require_gil()
+        super().__init__(new_channel, reconnect)
+        seconds = checked_timeout(patience)
+        #: In seconds. With ``None``, the kind of call decides; see ``LockClient.attempt``.
+        self.patience = math.inf if seconds is None and patience is not None else seconds
+        self.keep = checked_keep(keep)
+        self.dropped = dropped
+        self.owns_channel = True  #: else the program has given it one
+        self.random_bytes: Callable[[int], bytes] = os.urandom  #: for secrets; only the simulator replaces it
+        self.reads_marks = True  #: else a break of one lock holds back the lease of the whole session
+        self.client_key = object()  #: the same for the connections that a client has in several event loops
+        #: What gets the report of each lock, in all those connections. While it is empty, no lock is timed.
+        #: A callback's key is its id, and that of the log at DEBUG is ``None``.
+        self.observers: dict[object, Callable[[LockReport], object]] = {}
+        self._new_driver = new_driver
+        self._users: Callable[[], Users | None] = lambda: None
+        self._reset()
+        close_in_child(self._reset)
+
+    def _reset(self) -> None:
+        super()._reset()
+        self.serials = itertools.count(1)  #: the numbers of locks
+        self.keeper = Keeper(self, self.random_bytes(SECRET_BYTES))
+        self.losses = LossLog(lambda: self.clock_us())
+        self.observer: Observer | None = None  #: see ``observe``
+        self.keeper.on_poll = self.follow_levels
+        self.pollers: set[object] = set()  #: the calls that wait for a suspended lock
+        self.server_start = ServerStart()
+        self._client_blocks: dict[str | None, ClientBlocks] = {}
+        self._watches: list[HandleWatch] = []
+        self._unused: _Unused | None = None
+
+    def users(self) -> Users:
+        """Return what a client has to refer to for as long as it may use this connection."""
+        users = self._users() or Users()
+        self._users = weakref.ref(users)
+        return users
+
+    def client_blocks(self, space: str | None) -> ClientBlocks:
+        """Return the ``with`` blocks of its clients, or of those that ``space`` has returned for a lockspace."""
+        return self._client_blocks.setdefault(space, ClientBlocks(self, space))
+
+    @property
+    def watch(self) -> HandleWatch:
+        """Makes the callbacks. It is made at the first use, with its driver; the first of two counts."""
+        if not self._watches:
+            self._watches.append(HandleWatch(self, self._new_driver()))
+        return self._watches[0]
+
+    @property
+    def background(self) -> Driver:
+        return self.watch.driver
+
+    def driver(self) -> Driver:
+        """Return the driver for a call that begins. A session ends if its event loop has."""
+        watches = self._watches
+        if (driver := (watches[0] if watches else self.watch).driver).usable():
+            return driver
+        former = self.former
+        self.end_without_loop()
+        self._reset()
+        self.former = former
+        return self.watch.driver
+
+    def notice(self) -> None:
+        for watch in self._watches[:1]:
+            watch.notice()
+
+    def observe(self) -> Observer:
+        """Return the observer. It is imported at the first use, so that other programs start no slower."""
+        if self.observer is None:
+            from dlm.client.session.reporting.observer import Observer
+
+            new = Observer(self)
+            self.observer = self.observer or new  # in one step
+            if self.observer is new and (session := self.session) is not None and not session.closed:
+                new.opened(session)
+        return self.observer
+
+    def follow_levels(self) -> None:
+        """Notice that the program has changed the levels of its loggers."""
+        if (
+            self.observer
+            or self.observers
+            or is_enabled(LOCKS_LOG, logging.INFO)
+            or is_enabled(SESSIONS_LOG, logging.INFO)
+        ):
+            with contextlib.suppress(ImportError):  # a program that has lost access to its packages still locks
+                self.observe().follow_levels()
+
+    def _new_session(self, channel: Channel) -> Session:
+        self.follow_levels()
+        session = Session(self, channel)
+        if self.observer is not None:
+            self.observer.opened(session)
+        if self._unused is None and self.owns_channel and (users := self._users()) is not None:
+            self._unused = _Unused(users, self.watch.driver.later)
+            self._unused.connection = self
+        return session
+
+    def _news(self, session: Session) -> None:
+        self.keeper.news(session)
+
+    def reopen(self) -> None:
+        """Undo ``close``: the next call opens a session."""
+        self.closed = False
+        self.former.clear()
+        try:
+            self.driver()  # in the same event loop an attempt to connect may still be under way
+        except RuntimeError:  # it was closed in another one, which goes on
+            self._reset()
+
+    # -- ending
+
+    def ended(self, session: Session) -> None:
+        """Note the end of a session."""
+        if self.observer is not None:
+            self.observer.closed(session)
+        if self.keeper.locks:
+            self.keeper.news(session)
+        if session.closed == "daemon_gone" and self.on_state:
+            self.watch.states.append(("offline", "daemon_gone"))
+
+    def end_without_loop(self) -> None:
+        """End all handles and the session without waiting, because their event loop does not run."""
+        self.keeper.end_all("session_closed")
+        if (session := self.session) is None:
+            return
+        if not session.closed:
+            self.former.add(session)
+            session.end_all("session_closed")
+            if self.moves:
+                with contextlib.suppress(RuntimeError):  # a full socket would need the event loop
+                    session.post("farewell", {})
+        session.channel.close()
+
+    def untold(self, xid: int, owner: int) -> list[Record]:
+        """Return the lost locks of former sessions on which this transaction, thread or task still relies."""
+        found: list[Record] = []
+        for session in self.former.copy():
+            for record in session.registered.copy().values():
+                if record.relied_on and not record.told:
+                    break
+            else:
+                self.former.discard(session)
+            found += [
+                record
+                for record in session.records_of(xid, owner)
+                if record.relied_on and not record.told and not self.keeper.still_holds(record)
+            ]
+        return found
+
+    async def close(self) -> None:
+        """End all handles, then the channel. For the daemon its end means that the client is dead."""
+        try:
+            await self.keeper.settle()
+        finally:
+            await self._close_now()
+
+    async def _close_now(self) -> None:
+        self.closed = True
+        self._no_longer_offline.notify()
+        session = self.session
+        if session is not None and not session.foreign:
+            try:
+                farewell = bool(self.keeper.locks or session.seed)
+                self.keeper.end_all("session_closed")
+                session.end_all("session_closed")
+                if farewell:
+                    session.post("farewell", {})
+                await session.channel.flushed(FLUSH_S)
+            finally:
+                session.channel.close()
+        self.notice()
+        self.losses.write()
+        if self.observer is not None:
+            await self.observer.journal.flush()
+
+
+class ServerStart:
+    """Ends the calls of a connection that hold up the start of a uvicorn server that has been told to exit.
+
+    Its signal handler wakes nobody, so a worker polls. After the start, a call that waits for a holder continues,
+    because a graceful shutdown lets requests finish.
+    """
+
+    def __init__(self) -> None:
+        self._calls: dict[Cancellation, Deadline] = {}  #: each has a grace, so that only those that wait are ended
+        self._wake: Callable[[], None] | None = None
+
+    def covers(self, driver: Driver) -> bool:
+        """True if the caller already runs in ``run``."""
+        return _cancellation_of_caller(driver) in self._calls
+
+    async def run(self, driver: Driver, call: Callable[[], Flow[_R]]) -> _R:
+        """Return the result of a call. Raises ``NotConnected`` if the server is to exit first."""
+
+        async def boxed() -> tuple[_R]:
+            return (await call(),)
+
+        outer = _cancellation_of_caller(driver)  # scopes do not nest, so a candidate is stopped instead
+        cancellation = outer or Cancellation()
+        self._wake = self._wake or driver.worker("dlm-server-start", self._poll)
+        try:
+            self._calls[cancellation] = Deadline(GRACE_S)
+            self._wake()
+            result = await (boxed() if outer else cancellation.run(driver, boxed))
+        finally:
+            self._calls.pop(cancellation, None)
+        if result is None:
+            raise NotConnected("this call no longer waits, because the server was told to exit during its start")
+        return result[0]
+
+    def _poll(self) -> float | None:
+        if not (self._calls and server_is_starting()):
+            return None
+        if server_is_exiting():
+            for cancellation, grace in self._calls.copy().items():
+                if grace.over:
+                    cancellation.set()
+        return _START_POLL_S
+
+
+def _cancellation_of_caller(driver: Driver) -> Cancellation | None:
+    scope = CANCEL_SCOPE.get()
+    return scope.cancellation if scope is not None and scope.owner is driver.owner() else None

@@ -1,0 +1,341 @@
+"""One session with a node, as locks and requests see it: its channel, its lease, and the waits for replies.
+
+A session never comes back after its end. Locks are numbered for all sessions of a connection, so a late release
+cannot hit a lock of the next one, and a kept lock moves with its number. No state here has a mutex
+(``vsync.ipc.reply`` says why). ``dlm.client.session.session`` adds what happens when the node pushes news.
+"""
+
+from __future__ import annotations
+
+import copy
+import math
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Self, cast
+
+from dlm.arguments import VALUE_LIMIT
+from dlm.client.session import replies
+from dlm.client.session.core.lock_cache import CachedLocks
+from dlm.client.session.core.states import DAEMON_GONE, EVICTED, FORKED, RESUMABLE_REASONS, SUSPENDED
+from dlm.client.session.core.window import Unsent, Window
+from dlm.client.session.deadline import GRACE_S, TRY_PATIENCE_S, Deadline, Timeout
+from dlm.client.session.flows import CANCEL_SCOPE, Claims, Driver
+from dlm.client.session.loss_log import LossLog
+from dlm.client.session.transaction import checked_xid, current_xid
+from dlm.errors import DLMError, ForkedProcess, InvalidRequest, LockTimeout, NoQuorum, NotConnected
+from vsync import errors as vsync_errors
+from vsync.helpers.shared_words import SharedMemory
+from vsync.ipc.reply import Reply, Signal
+from vsync.ipc.socket_channel import SocketChannel, clocks_of
+
+if TYPE_CHECKING:
+    from dlm.client.session.core.kept import KeptLocks
+    from dlm.client.session.core.record import Record, Unlock
+    from vsync.ipc.channel import Channel
+
+SERVICE = "dlm"
+STOPPING = "stopping"  #: a phase of a node; the other one is ``draining``
+MARGIN_S = 0.05  #: the node counts a timeout; the client begins to doubt so long after it
+_HEARD_US = 1_500_000  #: less than a try waits for its node, and more than the pause between two renewals
+_CLIENT_FAULTS = frozenset({"slow", "protocol"})  #: codes with which a running daemon closes a local session
+
+
+class Changes(Signal):
+    """Wakes only those whom a change may concern, because thousands of locks may each have a waiter or a callback.
+
+    Its own listeners hear of every change in a connection, so there should be few of them. Whoever watches a lock
+    or a group listens to the signal of that, and to ``of_all``.
+    """
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.of_all = Signal()  #: any lock may have changed
+
+    def notify(self) -> None:
+        """Wake everybody."""
+        self.notify_only(self.of_all)
+
+    def notify_only(self, signal: Signal | None = None) -> None:
+        """Report a change that concerns at most the lock or group that has this signal."""
+        if signal is not None:
+            signal.notify()
+        super().notify()
+
+
+class BaseSession:
+    """The records of one channel, and what they share."""
+
+    # With 30 or more attributes in a dictionary, CPython reads each of them more slowly.
+    __slots__ = (
+        "__dict__", "__weakref__", "_closed", "_exchange", "cache", "caller", "changed", "channel", "clock_us",
+        "driver", "is_remote", "keeper", "lease", "marks", "registered", "root", "space", "window",
+    )  # fmt: skip
+
+    root: Self  #: the session of which this is a view; see ``within``
+
+    def __init__(
+        self, channel: Channel, driver: Driver, clock_us: Callable[[], int], client_key: object, changed: Changes,
+        keeper: KeptLocks, losses: LossLog,
+    ) -> None:  # fmt: skip
+        self.channel, self.driver, self.keeper, self.losses = channel, driver, keeper, losses
+        self.is_remote = channel.remote  #: for each release; a default of the channel's class is slower to read
+        self.caller = driver.callers()
+        self.clock_us, self.overdue_us = clocks_of(channel, clock_us)
+        self.lease = channel.lease_deadline  #: returns the generation, and the deadline in µs of boot time
+        self._exchange = channel.exchange if isinstance(channel, SocketChannel) else None
+        self._client_key = client_key
+        self.space = "default"
+        self.value_limit = VALUE_LIMIT  #: the length limit of value blocks there, in bytes
+        self.root = cast(Any, self)
+        self.changed = changed  #: a lock has ended, or the lease may have changed
+        self.keep_us: int = 0  #: the keep time of the cluster; read it in ``root``, as the next four
+        self.gives_tickets = False  #: default local locks can have a ticket without a keep time
+        self.phase = ""  #: ``draining`` or ``stopping`` if the node says so
+        self.generation = self.lease()[0]  #: ``on_lost`` has had its turn for locks of earlier generations
+        self.farewell = ""  #: why the channel has ended, in the daemon's words if it had any
+        self.seed = b""  #: if there is one, the node keeps locks by itself (M12)
+        self.registered: dict[int, Record] = {}  #: the locks that have not been released, by number
+        self.indexes: list[dict[object, list[Record]]] = []  #: see ``Session.records_of``; read it in ``root``
+        self.cache = CachedLocks(channel.shared or SharedMemory())  #: locks that stay after their release
+        self.marks = self.cache.page.words  #: the node marks broken locks there (``dlm.idle_page``)
+        self.window = Window(channel, driver, self.clock_us, SERVICE)
+        self._probes: dict[str, Reply] = {}  #: the latest one of each lockspace
+        self._closed: str | None = None
+
+    def within(self, space: str, value_limit: int = VALUE_LIMIT) -> Self:
+        """Return a view of this session for the names of another lockspace."""
+        view = copy.copy(self)
+        view.space, view.value_limit = space, value_limit
+        return view
+
+    async def open_space(
+        self, name: str, create: bool, no_quorum: str, deadline: Deadline | None = None, waits: bool = True
+    ) -> Self:
+        """Open a lockspace and return the view for it. ``default`` is always open.
+
+        A new lockspace needs the disks. A caller without a timeout waits for them forever only if it ``waits``.
+        """
+        if name == "default":
+            return self.root
+        reply = self.request("space_create" if create else "space_open", {"space": name, "no_quorum": no_quorum})
+        if deadline is None or (deadline.timeout is None and not waits):
+            row = await self.answer(reply, for_disks=Deadline(TRY_PATIENCE_S))
+        else:
+            try:
+                row = await self.outcome(reply, name.encode(), deadline)
+            except LockTimeout as late:
+                await self.blame_disks(late)
+                raise
+        return self.within(name, int(row.get("value_limit", VALUE_LIMIT)))
+
+    @property
+    def closed(self) -> str | None:
+        """The reason if the session has ended, else ``None``."""
+        return self.root._closed
+
+    @property
+    def foreign(self) -> bool:
+        """True in a child of the process that opened the session."""
+        return self.root._closed == FORKED
+
+    def check_process(self) -> None:
+        """Raise ``ForkedProcess`` in a child of the process that opened the session."""
+        if self.root._closed == FORKED:
+            raise ForkedProcess("this lock belongs to the parent process; take it again in the child")
+
+    def check_open(self) -> None:
+        """Raise ``NotConnected`` if the session has ended."""
+        if self.closed:
+            raise self.gone()
+
+    def gone(self) -> NotConnected:
+        """Return the exception for the end of the session."""
+        return NotConnected(self.root.farewell or f"the session is closed: {self.closed}")
+
+    def cause(self, reason: str, was_kept: bool = False) -> str:
+        """Explain a loss. The reasons ``daemon_gone`` and ``lease`` also occur while the daemon is healthy."""
+        channel, text = self.channel, replies.LOST_TEXT.get(reason, reason)
+        if reason == SUSPENDED and channel.remote:
+            return f"the lease has expired: {replies.STALLED}" if channel.has_stalled() else replies.REMOTE_LEASE
+        has_ended = reason == DAEMON_GONE
+        daemon_stops = self.root.phase == STOPPING and channel.end_code in ("", "stopped")
+        if has_ended and channel.remote and channel.has_stalled():
+            text = f"{replies.STALLED}, and its session was closed in the meantime"
+        elif daemon_stops and (has_ended or reason == EVICTED):  # either may be noticed before the push ``leaving``
+            text = replies.LOST_TEXT["leaving"]
+        elif has_ended and channel.end_code == "silent":
+            text = "the node heard nothing from this program, which stalled or was cut off"
+        elif has_ended and (channel.remote or channel.end_code in _CLIENT_FAULTS):
+            text = self.root.farewell or "the connection was closed"
+        could_have_moved = was_kept and reason in RESUMABLE_REASONS
+        return f"{text}; the kept lock could not be resumed" if could_have_moved else text
+
+    def lease_rest_s(self, at_most: float | None = None) -> float:
+        """Return the seconds until the lease runs out, at least a millisecond."""
+        rest = (self.lease()[1] - self.clock_us()) / 1e6
+        return max(rest if at_most is None else min(rest, at_most), 0.001)
+
+    def is_waking(self) -> bool:
+        """True if a remote session has rested until its latest reply, and has not renewed its lease since."""
+        pace = self.channel.pace
+        return pace is not None and pace.is_waking() and not self.closed
+
+    async def wait_until_awake(self, deadline: Deadline) -> None:
+        """Wait for that renewal, so that a waiter's new lock does not begin with an almost expired lease."""
+        if self.is_waking():
+            rest = deadline.patient().within(self.lease_rest_s())
+            await self.driver.wait(lambda: not self.is_waking(), rest, self.channel.renewed, self.changed)
+
+    # -- requests
+
+    def request(self, verb: str, args: Mapping[str, Any], reply: Reply | None = None, wait_s: float = 0) -> Reply:
+        """Send a request and return its reply, which comes later.
+
+        A caller whose next step is ``outcome`` passes ``reply_wait_s``. A thread may then already wait in this
+        call, where it gets the reply sooner, unless a ``Cancellation`` must be able to wake it.
+        """
+        reply = reply or Reply()
+        try:
+            if wait_s and self._exchange is not None and CANCEL_SCOPE.get() is None:
+                self._exchange(SERVICE, verb, args, reply, wait_s)
+            else:
+                self.channel.request(SERVICE, verb, args, reply.settle)
+        except vsync_errors.NotConnected as error:
+            reply.settle(None, error)
+        return reply
+
+    def request_locks(
+        self, verb: str, args: dict[str, Any], records: Sequence[Record], deadline: Deadline, waits: bool
+    ) -> Reply:
+        """Send a request for new locks, now or in its turn. ``waits``: the caller's next step is ``outcome``."""
+        if not self.window.has_room(len(records)):
+            return self.window.add(Unsent(verb, args, records, deadline))
+        self.window.room -= len(records)
+        return self.request(verb, args, None, reply_wait_s(deadline) if waits else 0)
+
+    def request_all(self, verb: str, requests: Sequence[tuple[Mapping[str, Any], Reply]]) -> None:
+        """Send several requests together."""
+        self.channel.request_all(SERVICE, verb, [(args, reply.settle) for args, reply in requests])
+
+    def post(self, verb: str, args: Mapping[str, Any]) -> None:
+        """Send a request without a reply. A closed channel is not an error, as its end released everything."""
+        try:
+            self.channel.post(SERVICE, verb, args)
+        except vsync_errors.NotConnected:
+            pass
+
+    def send_unlock(self, verb: str, args: Mapping[str, Any]) -> Sequence[Unlock]:
+        """Send the unlock of one lock or of several, and return what to wait for."""
+        writes = [row for row in args.get("locks", (args,)) if "valblk" in row or "ivvalblk" in row]
+        return [(self.request(verb, args), bool(writes))]
+
+    async def call(
+        self, verb: str, args: Mapping[str, Any], name: bytes = b"", for_disks: Deadline | None = None
+    ) -> Any:
+        """Send a request and return its result; see ``answer``."""
+        self.check_process()
+        try:
+            reply = self.request(verb, args)
+        except OverflowError:
+            raise InvalidRequest(f"numeric arguments of {verb} must be at least 0, and below 2**63") from None
+        return await self.answer(reply, name, for_disks)
+
+    async def answer(
+        self, reply: Reply, name: bytes = b"", for_disks: Deadline | None = None, is_query: bool = False
+    ) -> Any:
+        """Wait for a reply as long as the daemon runs. Return its result, or raise the exception for a refusal.
+
+        A reply that needs the disks raises ``NotStored`` if they delay it beyond ``for_disks``. With ``is_query``,
+        a node that loses its quorum meanwhile raises ``NoQuorum``.
+        """
+        while not await self.driver.wait(reply.done, GRACE_S, reply):
+            probe = self.probe()
+            if not await self.driver.wait(probe.done, TRY_PATIENCE_S - GRACE_S, probe) and not reply.settled:
+                raise NotConnected(replies.SILENT)
+            if for_disks is None or reply.settled:
+                continue
+            if is_query and (text := replies.reason_for(probe, "quorum")):
+                raise NoQuorum(text)
+            if for_disks.over and (text := replies.reason_for(probe, "disks")):
+                raise replies.not_stored(name, text)
+        return replies.result(reply, name, blocks=self.driver.blocks)
+
+    async def outcome(self, reply: Reply, name: bytes, deadline: Deadline) -> Any:
+        """As ``answer``, for a request whose timeout the node counts. Raises ``LockTimeout`` if it does not."""
+        wait, trying = self.driver.wait, deadline.timeout == 0
+        if not await wait(reply.done, 0 if reply.is_overdue else _usual_s(deadline), reply):
+            if isinstance(reply, Unsent) and not await wait(reply.has_left, reply.limit.rest(), reply, reply.sent):
+                reply.give_up()
+                raise self._unread(name, deadline, replies.UNREAD)
+            probe = self.probe(is_shared=not trying)  # a try must know that its own request has been read
+            if not await wait(reply.done, GRACE_S, reply) and not probe.settled:
+                raise self._unread(name, deadline, replies.SILENT)
+            if not await wait(reply.done, TRY_PATIENCE_S - 2 * GRACE_S if trying else 0, reply):
+                raise replies.explained(replies.too_late(name, deadline.timeout), probe)
+        return replies.result(reply, name, deadline.timeout, self.driver.blocks)
+
+    def _unread(self, name: bytes, deadline: Deadline, why: str) -> DLMError:
+        """Return the exception for a request that the node has not read in time."""
+        error, pace = replies.no_daemon(name, deadline.timeout, why), self.channel.pace if self.is_remote else None
+        error._is_busy = pace is not None and self.clock_us() - pace.heard < _HEARD_US
+        return error
+
+    def probe(self, is_shared: bool = True) -> Reply:
+        """Ask why the node defers replies. A daemon that runs answers that immediately.
+
+        Callers share a question until it is answered, because an overloaded node makes thousands of them ask.
+        """
+        probe = self._probes.get(self.space)
+        if probe is None or probe.settled or not is_shared:
+            probe = self._probes[self.space] = self.request("waiting", {"space": self.space})
+        return probe
+
+    async def disk_trouble(self) -> str:
+        """Return the node's words about the disks that it waits for; empty if it waits for none, or is silent."""
+        probe = self.root.probe()
+        await self.driver.wait(probe.done, GRACE_S, probe)
+        return replies.reason_for(probe, "disks")
+
+    async def blame_disks(self, late: LockTimeout) -> None:
+        """A request that needs the disks has timed out. Raise an exception that names them, if they are why."""
+        is_unexplained = late.reason == "held" and not (late.holders or late._was_taken)
+        if is_unexplained and (trouble := await self.disk_trouble()):
+            raise replies.disks_too_late(late.name, late.timeout, trouble) from None
+
+    async def wait(
+        self, ready: Callable[[], object], timeout: Timeout, poll: Callable[[], float], locks: Sequence[Record] = ()
+    ) -> bool:
+        """Wait until ``ready()``. It is checked after each change, and after ``poll()`` seconds: for the lease.
+
+        If it depends only on some ``locks``, changes of the others are ignored.
+        """
+        signals = [self.changed.of_all, *[record.observe() for record in locks]] if locks else [self.changed]
+        deadline = Deadline(0 if isinstance(timeout, int | float) and timeout < 0 else timeout)
+        while not await self.driver.wait(ready, deadline.within(poll()), *signals):
+            if deadline.over:
+                return False
+        return True
+
+    def identity(
+        self, xid: int | None, claims: Claims | None = None, records: Iterable[Record] = ()
+    ) -> tuple[int, int]:
+        """Return the transaction ``xid``, by default that which the caller is in, and the number of its owner.
+
+        With ``claims``, the caller is about to take these locks.
+        """
+        owner = self.driver.owner()
+        if owner.tracks_locks and claims is not None:
+            for record in records:
+                owner.track(claims, record)
+        return current_xid(self._client_key) if xid is None else checked_xid(xid), owner.number
+
+
+def _usual_s(deadline: Deadline) -> float | None:
+    return None if deadline.timeout is None else reply_wait_s(deadline)
+
+
+def reply_wait_s(deadline: Deadline) -> float:
+    """Return for how many seconds from now it is normal that the node has not replied."""
+    if deadline.timeout == 0:
+        return GRACE_S
+    rest = deadline.rest()
+    return math.inf if rest is None else rest + MARGIN_S
