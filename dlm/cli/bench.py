@@ -7,7 +7,7 @@ from contextlib import ExitStack, closing, suppress
 import dlm
 from dlm.cli.connection import connection
 from dlm.client.session.replies import connecting
-from dlm.table.protocol import DEMOTE_AFTER
+from dlm.table.constants import DEMOTE_AFTER
 from vsync.errors import VsyncError
 from vsync.testing import benchmark
 from vsync.testing.benchmark import Row

@@ -15,7 +15,6 @@ from contextlib import closing
 import click
 
 import dlm
-from dlm.arguments import MAX_RECIPE_NAME
 from dlm.cli import recipe_state
 from dlm.cli.hold_ages import HoldAges
 from dlm.cli.node_names import node_names
@@ -24,6 +23,7 @@ from dlm.cli.suspended import describe, suspended_locks
 from dlm.client.session import flows
 from dlm.client.session.replies import suggest_demo
 from dlm.errors import NotStored
+from dlm.protocol.arguments import MAX_RECIPE_NAME
 from dlm.recipes import by_name
 from dlm.types.names import name_bytes, name_text
 from vsync import __version__

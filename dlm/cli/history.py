@@ -9,13 +9,13 @@ from typing import Any
 import click
 
 import dlm
-from dlm.arguments import MAX_RECIPE_NAME
 from dlm.cli.node_names import node_names
 from dlm.cli.output import in_space, json_option, print_json, print_table, where_queues_are
 from dlm.cli.recipe_state import title
 from dlm.client.session import inspection
 from dlm.client.session.flows import run
-from dlm.permits import permit_name
+from dlm.protocol.arguments import MAX_RECIPE_NAME
+from dlm.protocol.permits import permit_name
 from dlm.recipes.by_name import LOCK, SUFFIXES
 from dlm.types.names import name_bytes, name_text
 from vsync.helpers.habits import url_option

@@ -11,8 +11,8 @@ from typing import Any
 import click
 
 import dlm
-from dlm.arguments import MAX_VALUE_LIMIT, PERMISSIONS, VALUE_LIMIT
 from dlm.cli.output import json_option, print_json, print_table
+from dlm.protocol.arguments import MAX_VALUE_LIMIT, PERMISSIONS, VALUE_LIMIT
 from dlm.table.lockspace_options import ANSWERS, MAX_DELAY_MS
 from vsync.helpers.habits import url_option
 from vsync.helpers.option_types import MAX_COUNT, time_type

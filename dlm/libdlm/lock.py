@@ -14,7 +14,7 @@ from dlm.client.session.handle import LockHandle
 from dlm.errors import NotConnected
 from dlm.libdlm.callbacks import Callbacks
 from dlm.libdlm.status import Lksb, Status, status_of
-from dlm.modes import COMPATIBLE, PR
+from dlm.protocol.modes import COMPATIBLE, PR
 from dlm.types.locks import Flag, Mode, Outcome
 from vsync.errors import RequestFailed
 

@@ -20,7 +20,6 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypedDict, Unpack
 
-from dlm import arguments
 from dlm.client.client import Client, HasChannel
 from dlm.client.session import replies
 from dlm.client.session.any_handle import POLL_S
@@ -36,7 +35,8 @@ from dlm.libdlm.callbacks import Callbacks
 from dlm.libdlm.lock import UNCHANGED, Ast, Bast, CallbackLock, OnLost, Unchanged
 from dlm.libdlm.losses import LeaseWatch
 from dlm.libdlm.status import Lksb, Status
-from dlm.modes import CANCEL, FORCEUNLOCK, IVVALBLK, VALBLK, VALUE_DIRECTION, WRITES
+from dlm.protocol import arguments
+from dlm.protocol.modes import CANCEL, FORCEUNLOCK, IVVALBLK, VALBLK, VALUE_DIRECTION, WRITES
 from dlm.types.locks import NO_FLAGS, Flag, Holder, LockInfo, Mode, Outcome
 from dlm.types.names import name_bytes
 from vsync.ipc.channel import OnReply

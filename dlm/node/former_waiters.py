@@ -6,8 +6,8 @@ and takes a free permit itself. Nothing here is replicated.
 
 from __future__ import annotations
 
-from dlm.modes import EX, PERMIT
-from dlm.permits import Size, permit_name
+from dlm.protocol.modes import EX, PERMIT
+from dlm.protocol.permits import Size, permit_name
 from dlm.table.grants.lock import Lock
 from dlm.table.grants.lock_counts import mask_of
 from dlm.table.grants.resource import Resource

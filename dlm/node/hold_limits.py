@@ -7,7 +7,6 @@ renewal concerns only the node that has the lock.
 
 from __future__ import annotations
 
-from dlm.modes import IVVALBLK
 from dlm.node.jobs import WINDOW
 from dlm.node.locks.handles import Handle, Request, Sessions
 from dlm.node.locks.operations import Operations
@@ -15,6 +14,7 @@ from dlm.node.locks.parked_locks import AT_ONCE
 from dlm.node.locks.replies import Replies
 from dlm.node.locks.request_timeouts import Entry, Timeouts
 from dlm.node.locks.taken_locks import TakenLocks
+from dlm.protocol.modes import IVVALBLK
 from dlm.table.copies.lease import DRIFT, GRANULARITY_US, stretched
 from dlm.table.copies.replica import Replica
 from dlm.table.copies.schedule import Stage

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from itertools import islice
 
-from dlm.modes import EX, NAMES, NONE
+from dlm.protocol.modes import EX, NAMES, NONE
 from dlm.table.grants.lock import NOBODY, Key, Lock
 from dlm.table.grants.lock_counts import CONFLICTS, UNITS
 from dlm.table.messages import split_key

@@ -15,9 +15,9 @@ from __future__ import annotations
 
 from collections import Counter
 
-from dlm.arguments import SMALL_VALUE, BadArgument
 from dlm.node.locks.handles import Sessions
 from dlm.node.locks.lock_shares import LockShares
+from dlm.protocol.arguments import SMALL_VALUE, BadArgument
 from dlm.table.copies.replica import Replica
 from dlm.table.lockspaces import DEFAULT
 from dlm.table.messages import split_key

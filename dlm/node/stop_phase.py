@@ -29,8 +29,8 @@ from __future__ import annotations
 
 from enum import Enum, IntEnum, auto
 
-from dlm.arguments import BadArgument
-from dlm.modes import EX, NL
+from dlm.protocol.arguments import BadArgument
+from dlm.protocol.modes import EX, NL
 
 BY_STOP = "a stop"  #: Who has begun the drain of a node that stops.
 LEAVES = "this node is leaving"

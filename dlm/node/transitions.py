@@ -11,10 +11,10 @@ from collections.abc import Iterator, Sequence
 from functools import partial
 from itertools import chain
 
-from dlm.modes import NL
 from dlm.node.facts.access import ACCEPT, doubt_text
 from dlm.node.node import LockNode
 from dlm.node.restarts.origin import origin_of
+from dlm.protocol.modes import NL
 from dlm.table import bodies, budget
 from dlm.table.copies.backlog import Delivered, Installed
 from dlm.table.copies.catch_up import MissedMessages

@@ -22,8 +22,8 @@ from dlm.client.session.replies import LOST_TEXT, recipe_name
 from dlm.client.session.requests import LockRequest
 from dlm.client.session.session import Session
 from dlm.errors import DLMError, InvalidRequest, LockCancelled, LockLost, LockTimeout, NoQuorum, NotConnected
-from dlm.passage import GATE, MAGIC, MAX_PARTIES, PASSAGE, SEAT_SIZE, STATE
-from dlm.permits import FORMER_RECIPE, MISMATCH
+from dlm.protocol.passage import GATE, MAGIC, MAX_PARTIES, PASSAGE, SEAT_SIZE, STATE
+from dlm.protocol.permits import FORMER_RECIPE, MISMATCH
 from dlm.recipes.copying import Portable
 from dlm.recipes.former_barrier import FormerRecipe, is_gone
 from dlm.recipes.mistakes import needs_client

@@ -10,11 +10,11 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple
 
-from dlm.arguments import MAX_RECIPE_NAME
 from dlm.client.session import inspection
 from dlm.client.session.core.dialer import RETRY_S
 from dlm.client.session.lock_client import LockClient
 from dlm.errors import DLMError, InvalidRequest, PermissionDenied
+from dlm.protocol.arguments import MAX_RECIPE_NAME
 from dlm.recipes.counter import SUFFIX as COUNTER_SUFFIX
 from dlm.types.locks import Holder, LockInfo, Mode
 from dlm.types.names import NO_NAMES, name_bytes, name_text

@@ -20,7 +20,7 @@ from dlm.client.session.handle import LockHandle
 from dlm.client.session.requests import LockRequest, first_answered
 from dlm.client.session.session import Session
 from dlm.errors import LockBusy, LockTimeout
-from dlm.passage import LAST_GENERATION, MAGIC, STATE
+from dlm.protocol.passage import LAST_GENERATION, MAGIC, STATE
 from dlm.recipes.notifier import Notifier
 from dlm.types.locks import Flag, Mode
 

@@ -28,7 +28,7 @@ from dlm.client.session.inspection import Summary, summary_of
 from dlm.client.session.requests import LockRequest, first_answered
 from dlm.client.session.session import Session
 from dlm.errors import LockCancelled, LockLost, NotHeld
-from dlm.permits import Size, permit_name
+from dlm.protocol.permits import Size, permit_name
 from dlm.types.locks import NO_FLAGS, Flag, LockInfo, Mode
 from vsync.helpers.cpython import from_c
 from vsync.ipc.reply import Reply, Signal

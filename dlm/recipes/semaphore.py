@@ -28,7 +28,7 @@ from dlm.client.session.replies import in_recipe_terms, recipe_name, with_holder
 from dlm.client.session.requests import LockRequest
 from dlm.client.session.session import Session
 from dlm.errors import InvalidRequest, LockTimeout
-from dlm.permits import FORMER_RECIPE, MAX_PERMITS, MISMATCH
+from dlm.protocol.permits import FORMER_RECIPE, MAX_PERMITS, MISMATCH
 from dlm.recipes.copying import Portable
 from dlm.recipes.former_semaphore import FormerRecipe
 from dlm.recipes.lock_object import none_if_taken

@@ -8,9 +8,9 @@ from __future__ import annotations
 from collections.abc import Generator
 from typing import TYPE_CHECKING, Any
 
-from dlm.modes import NL, NOQUEUE, PARTY
-from dlm.passage import VIEW_CHANGED
-from dlm.permits import FORMER_RECIPE
+from dlm.protocol.modes import NL, NOQUEUE, PARTY
+from dlm.protocol.passage import VIEW_CHANGED
+from dlm.protocol.permits import FORMER_RECIPE
 from dlm.table import bodies, multilock
 from dlm.table.budget import ITEM_COST
 from dlm.table.effects import Effects

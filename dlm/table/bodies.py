@@ -119,7 +119,7 @@ class Arrive(NamedTuple):
     session: int
     h: int
     is_try: bool
-    value: bytes  #: see ``dlm.passage.ARRIVAL``
+    value: bytes  #: see ``dlm.protocol.passage.ARRIVAL``
     pid: int
     program: str
     owner: int
@@ -150,10 +150,10 @@ class Permit(NamedTuple):
     is_try: bool
     pid: int
     program: str
-    owner: int  #: has the size of the semaphore (``dlm.permits.Size``)
+    owner: int  #: has the size of the semaphore (``dlm.protocol.permits.Size``)
     view_seq: int
     view_rep: int
-    caller: bytes  #: who waits (``dlm.permits.CALLER``), only so that ``why`` can follow a chain of waits
+    caller: bytes  #: who waits (``dlm.protocol.permits.CALLER``), only so that ``why`` can follow a chain of waits
 
 
 # -- private names

@@ -25,7 +25,7 @@ from zlib import crc32
 
 import msgpack
 
-from dlm.table import bodies, protocol
+from dlm.table import bodies, constants
 from dlm.table.effects import Effects
 from dlm.table.members import Membership
 from dlm.table.messages import Kind, Message, encode
@@ -103,11 +103,11 @@ class DivergenceCheck:
     def applied(self, table: TableState) -> tuple[bytes, ...]:
         """An operation was applied. Return the names for the next LOOK message, if this node sends it now."""
         full, me, at = self._full, self._host.me.node, table.applied
-        if at % protocol.MARK_EVERY or not full or at not in table.marks:
+        if at % constants.MARK_EVERY or not full or at not in table.marks:
             return ()
         if me == full[0]:
             self._send(Kind.CHECK, at, table.marks[at])
-        if me != full[at // protocol.MARK_EVERY % len(full)]:
+        if me != full[at // constants.MARK_EVERY % len(full)]:
             return ()
         found = self._some()
         if not found:

@@ -28,7 +28,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, MutableMapping, Sequence
 from typing import Any
 
-from dlm.modes import NL
+from dlm.protocol.modes import NL
 from dlm.table.effects import FailureResolved, FailureStarted
 from dlm.table.lockspace_options import DELAY, FENCING, RECOVERY, words
 from dlm.table.lockspaces import Space, Spaces

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dlm.modes import COMPATIBLE, NONE, NOQUEUE
+from dlm.protocol.modes import COMPATIBLE, NONE, NOQUEUE
 from dlm.table import multilock
 from dlm.table.grants import permits
 from dlm.table.grants.lock import NOBODY, State

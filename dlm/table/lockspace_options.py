@@ -13,8 +13,15 @@ import re
 from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
 
-from dlm.arguments import MAX_DELAY_MS, MAX_SPACE_NAME, MAX_VALUE_LIMIT, PERMISSIONS, VALUE_LIMIT, BadArgument
-from dlm.table.protocol import MAX_SPACES
+from dlm.protocol.arguments import (
+    MAX_DELAY_MS,
+    MAX_SPACE_NAME,
+    MAX_VALUE_LIMIT,
+    PERMISSIONS,
+    VALUE_LIMIT,
+    BadArgument,
+)
+from dlm.table.constants import MAX_SPACES
 from vsync.config.table import Section
 from vsync.types.settings import ANSWERS
 from vsync.types.views import ClusterConfig

@@ -25,8 +25,8 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from typing import Any, NamedTuple
 
-from dlm.arguments import PERMISSIONS, VALUE_LIMIT
-from dlm.table import protocol
+from dlm.protocol.arguments import PERMISSIONS, VALUE_LIMIT
+from dlm.table import constants
 from dlm.table.lockspace_options import PLAIN, Options
 from dlm.table.messages import prefix_of
 
@@ -207,9 +207,9 @@ class Spaces:
             return "space_exists" if how == EXCLUSIVE else "closing" if known.release is not None else ""
         if how == OPEN:
             return "no_space"
-        if len(self.by_name) >= protocol.MAX_SPACES:
+        if len(self.by_name) >= constants.MAX_SPACES:
             return "too_many"
-        if space.uid and sum(other.uid == space.uid for other in self.by_name.values()) >= protocol.MAX_PER_USER:
+        if space.uid and sum(other.uid == space.uid for other in self.by_name.values()) >= constants.MAX_PER_USER:
             return "too_many"
         self.by_name[space.name] = space
         self.set_options(space, space.options)

@@ -18,7 +18,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-from dlm.modes import NOQUEUE
+from dlm.protocol.modes import NOQUEUE
 from dlm.table.budget import ITEM_COST
 from dlm.table.grants import blocking, cached_locks
 from dlm.table.grants.lock import Effect, EffectKind, Key, Lock, LockEffects, State, Step

@@ -7,8 +7,8 @@ import struct
 from typing import NamedTuple
 from urllib.parse import unquote_to_bytes
 
-from dlm.arguments import MAX_NAME
 from dlm.errors import InvalidRequest
+from dlm.protocol.arguments import MAX_NAME
 
 GROUPS = b"tooz/group/"
 EXISTS = b"exists"  #: the value block of a group

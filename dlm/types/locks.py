@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from enum import IntEnum, IntFlag
 from typing import Any, ClassVar
 
-from dlm.modes import COMPATIBLE
+from dlm.protocol.modes import COMPATIBLE
 from dlm.types.names import NO_NAMES, name_text
 from dlm.types.rows import Row, frozen_row
 from vsync.helpers.text import as_word, process_at, process_text

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from dlm import idle_page
-from dlm.modes import EX
+from dlm.protocol import idle_page
+from dlm.protocol.modes import EX
 from tests.dlm.bus import Bus
 
 DEFAULT: dict[str, Any] = {"cache": "private", "fences": 16}

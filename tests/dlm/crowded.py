@@ -7,8 +7,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from dlm.modes import EX, NL
 from dlm.node.jobs import WINDOW
+from dlm.protocol.modes import EX, NL
 from tests.dlm.bus import Bus
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dlm.modes import NL
+from dlm.protocol.modes import NL
 from dlm.table.messages import key_of
 from tests.dlm.bus import Bus
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from itertools import count
 
-from dlm.modes import (
+from dlm.protocol.modes import (
     ALTCW,
     ALTPR,
     CONVDEADLK,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dlm.modes import EX
+from dlm.protocol.modes import EX
 from tests.dlm.caching import done
 
 

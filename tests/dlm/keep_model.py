@@ -28,7 +28,7 @@ from itertools import chain
 from typing import Any, NamedTuple
 
 from dlm.client.session.core import states
-from dlm.modes import EX
+from dlm.protocol.modes import EX
 
 __all__ = ["NEEDLESS_LOSS", "PROGRESS_RULES", "RULES", "TWO_HOLDERS", "VALID_AGAIN", "Bounds", "Model", "Result"]
 

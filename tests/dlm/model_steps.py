@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from dlm import modes
+from dlm.protocol import modes
 from dlm.table.grants.resource import Effect, EffectKind, Lock, Resource, State
 from tests.dlm.model import MODES, QUECVT_TO
 

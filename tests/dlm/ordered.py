@@ -10,7 +10,7 @@ import random
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from dlm.modes import HEADQUE, NOORDER, NOQUEUE, NOTIFY, PERSISTENT, VALBLK
+from dlm.protocol.modes import HEADQUE, NOORDER, NOQUEUE, NOTIFY, PERSISTENT, VALBLK
 from dlm.table.copies.surviving_state import StateSummary, primary_view
 from dlm.table.effects import AskForLocks
 from dlm.table.lockspace_options import FENCING, PLAIN, RECOVERY, Options

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dlm.modes import EX, NL
+from dlm.protocol.modes import EX, NL
 from dlm.table.messages import key_of
 from tests.dlm.bus import Bus
 from tests.dlm.space_requests import done

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from dlm.modes import EX
+from dlm.protocol.modes import EX
 from dlm.table.grants.lock import Lock
 from tests.dlm.keeping import KEEP_S, KeepStage
 from tests.dlm.raw_sessions import Raw, secret

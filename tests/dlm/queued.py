@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Any
 
-from dlm.modes import EX, PR
+from dlm.protocol.modes import EX, PR
 from dlm.table.budget import ITEM_COST, UNLIMITED
 from tests.dlm.bus import LEASE, MS
 from tests.dlm.crowded import Crowded

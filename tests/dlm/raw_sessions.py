@@ -6,7 +6,7 @@ from dataclasses import replace
 from itertools import count
 from typing import Any
 
-from dlm.modes import EX
+from dlm.protocol.modes import EX
 from dlm.table.lockspace_options import Options
 from tests.dlm.keeping import KEEP_S, KeepStage
 from tests.lab.locks.programs.door import LocalEnd

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from dlm.modes import EX, NL
+from dlm.protocol.modes import EX, NL
 from tests.dlm.bus import Bus
 
 __all__ = ["A", "B", "C", "Scene"]

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 
-from dlm.modes import EX
+from dlm.protocol.modes import EX
 from tests.lab.locks.simulated_clients import Client, Handle, Operation
 from tests.lab.locks.workload import LockOptions, LockPlugin
 from tests.lab.ring.simulator.cluster import SimCluster

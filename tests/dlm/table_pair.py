@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from typing import Any
 
-from dlm.modes import EX, NL
+from dlm.protocol.modes import EX, NL
 from dlm.table.effects import FailureStarted
 from dlm.table.lockspace_options import PLAIN, Options
 from dlm.table.members import Membership

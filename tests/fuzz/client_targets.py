@@ -10,10 +10,10 @@ from types import SimpleNamespace
 
 from msgpack import packb, unpackb
 
-from dlm import idle_page
 from dlm.errors import InvalidRequest
-from dlm.modes import EX
-from dlm.permits import Size
+from dlm.protocol import idle_page
+from dlm.protocol.modes import EX
+from dlm.protocol.permits import Size
 from dlm.recipes import barrier, counter, election, former_barrier, semaphore, term
 from dlm.recipes.former_semaphore import FormerRecipe
 from dlm.recipes.notifier import Membership

@@ -11,7 +11,7 @@ import pytest
 
 import dlm
 import vsync
-from dlm.modes import EX
+from dlm.protocol.modes import EX
 from tests.lab.lock_bench.__main__ import main
 from tests.lab.lock_bench.load import clients as rows
 from tests.lab.lock_bench.load.crowd import Crowd, request

@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from dlm.modes import EX
+from dlm.protocol.modes import EX
 from tests.live.cores import Cores
 from vsync.service import Credentials
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from dlm.modes import EX
 from dlm.node.service import DlmService
+from dlm.protocol.modes import EX
 from tests.lab.ring.simulator.cluster import SimCluster
 from tests.lab.ring.simulator.host import SESSION
 from tests.lab.ring.simulator.options import quiet

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dlm.modes import EX
+from dlm.protocol.modes import EX
 from dlm.table.copies.recording import frame, header
 from tests.dlm.replaying import replayed
 from tests.manual.desk import Desk

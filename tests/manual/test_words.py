@@ -7,7 +7,7 @@ from dataclasses import replace
 import msgpack
 import pytest
 
-from dlm.modes import EX
+from dlm.protocol.modes import EX
 from tests.effort import effort
 from tests.lab.locks.workload import lock_plugins
 from tests.lab.ring.faults.manual_membership import Words, by_hand

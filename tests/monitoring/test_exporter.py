@@ -15,7 +15,7 @@ import pytest
 
 import dlm
 import vsync
-from dlm.arguments import MAX_NAME
+from dlm.protocol.arguments import MAX_NAME
 from tests.live.helpers import start
 from tests.monitoring.stage import becomes, exporter, get, samples
 from tests.timers import LiveCluster

@@ -9,7 +9,7 @@ import pytest
 
 import dlm
 from dlm.client.session.core.states import FORGOTTEN_AFTER_US
-from dlm.restart_limits import OVERDUE_US
+from dlm.protocol.restart_limits import OVERDUE_US
 from dlm.testing.clusters import DaemonCluster, MemoryCluster
 
 REPAIRS = {"kill": "restart", "stop": "restart", "pause": "resume", "partition": "heal"}

@@ -1,4 +1,4 @@
-"""Makes a lock recording that reaches every limit in ``dlm/table/protocol.py``.
+"""Makes a lock recording that reaches every limit in ``dlm/table/constants.py``.
 
 ``python -m tests.released.limits FOLDER``, as root, with the release's package in ``PYTHONPATH`` and its programs
 in ``PATH``. It writes ``FOLDER/limits.record.xz``.

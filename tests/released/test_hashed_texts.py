@@ -15,7 +15,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from dlm.keep_secrets import ticket_of
+from dlm.protocol.keep_secrets import ticket_of
 from dlm.recipes.notifier import group_of
 from dlm.tooz_driver import layout
 from tests.released.cluster import SIXTH

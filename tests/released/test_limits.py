@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from dlm.table import protocol
+from dlm.table import constants
 from dlm.table.copies.recording import Replay, read
 from tests.released.cluster import COMPLETE, SECOND, later_releases
 
@@ -25,7 +25,7 @@ FIXED_BLOCKS = {"FENCE_BLOCK"}  #: later releases send the size of a block in th
 CONSTANTS = [
     pytest.param(release, name, id=f"{release.name}-{name}")
     for release in COMPLETE[1:]
-    for name in protocol.__all__
+    for name in constants.__all__
     if name not in (SMALL_BLOCKS if release == SECOND else FIXED_BLOCKS)
 ]
 
@@ -46,5 +46,5 @@ def test_another_value_of_a_shared_constant_fails_the_replay(
 ) -> None:
     if (name, factor) == ("MARK_EVERY", 0.5):
         factor = 0.75  # with half the distance, every recorded mark is taken too
-    monkeypatch.setattr(protocol, name, int(getattr(protocol, name) * factor))
+    monkeypatch.setattr(constants, name, int(getattr(constants, name) * factor))
     assert replayed(release).problems

@@ -6,9 +6,9 @@ import pkgutil
 
 import pytest
 
-from dlm.table import protocol
+from dlm.table import constants
 
-#: The reasons for these stand in ``dlm/table/protocol.py``.
+#: The reasons for these stand in ``dlm/table/constants.py``.
 TABLE = {
     "DEMOTE_AFTER": 8, "VACANT_KEPT": 1024, "FENCE_BLOCK": 4096, "MARK_EVERY": 1024, "MAX_SPACES": 1000,
     "MAX_PER_USER": 100, "FIRST_BLOCK": 24, "OPERATION_BLOCK": 2,
@@ -20,25 +20,25 @@ LOCK_FIELD = "every member reads the locks of the table with it"
 BARRIER = "every member opens barriers with it, and libraries read the result"
 #: Those that belong to other layers: the value, and what depends on it.
 OTHERS = {
-    "dlm.arguments:PERMISSIONS": (0o660, "every member makes lockspaces with it"),
-    "dlm.arguments:VALUE_LIMIT": (1024, "every member makes the lockspace default with it"),
+    "dlm.protocol.arguments:PERMISSIONS": (0o660, "every member makes lockspaces with it"),
+    "dlm.protocol.arguments:VALUE_LIMIT": (1024, "every member makes the lockspace default with it"),
     "dlm.table.copies.lease:DRIFT": ((101, 99), "every member waits so much longer than a lost node's lease"),
-    "dlm.arguments:MAX_NAME": (300, "the tooz driver shortens long names to this length on every host"),
-    "dlm.keep_secrets:SECRET_BYTES": (16, "any node must recognize the secret that resumes a kept lock"),
-    "dlm.modes:PARTY": (0x100000, LOCK_FIELD),
-    "dlm.modes:PERMIT": (0x80000, LOCK_FIELD),
+    "dlm.protocol.arguments:MAX_NAME": (300, "the tooz driver shortens long names to this length on every host"),
+    "dlm.protocol.keep_secrets:SECRET_BYTES": (16, "any node must recognize the secret that resumes a kept lock"),
+    "dlm.protocol.modes:PARTY": (0x100000, LOCK_FIELD),
+    "dlm.protocol.modes:PERMIT": (0x80000, LOCK_FIELD),
     "dlm.node.announcements:RULES_ASIDE": (0x801, TOKEN_KEY),
-    "dlm.passage:ARRIVAL.format": (">I?", BARRIER),
-    "dlm.passage:GATE": (b"/barrier", "the parties of all releases meet at this name"),
-    "dlm.passage:LAST_GENERATION": ((1 << 64) - 1, BARRIER),
-    "dlm.passage:MAGIC": (b"bar1", BARRIER),
-    "dlm.passage:PASSAGE.format": (">QI", BARRIER),
-    "dlm.passage:SEAT_SIZE": (16, "a node drops an arrival with another size as garbage"),
-    "dlm.passage:STATE.format": (">4sIQ", BARRIER),
-    "dlm.permits:MAX_PERMITS": (1024, "a node drops a request for more permits as garbage"),
-    "dlm.permits:SEMAPHORE_MARK": (b"sem1", "every member writes it into the value block of a gate"),
-    "dlm.permits:_HANDLES": (1 << 41, LOCK_FIELD),
-    "dlm.permits:_SIZES": (2048, LOCK_FIELD),
+    "dlm.protocol.passage:ARRIVAL.format": (">I?", BARRIER),
+    "dlm.protocol.passage:GATE": (b"/barrier", "the parties of all releases meet at this name"),
+    "dlm.protocol.passage:LAST_GENERATION": ((1 << 64) - 1, BARRIER),
+    "dlm.protocol.passage:MAGIC": (b"bar1", BARRIER),
+    "dlm.protocol.passage:PASSAGE.format": (">QI", BARRIER),
+    "dlm.protocol.passage:SEAT_SIZE": (16, "a node drops an arrival with another size as garbage"),
+    "dlm.protocol.passage:STATE.format": (">4sIQ", BARRIER),
+    "dlm.protocol.permits:MAX_PERMITS": (1024, "a node drops a request for more permits as garbage"),
+    "dlm.protocol.permits:SEMAPHORE_MARK": (b"sem1", "every member writes it into the value block of a gate"),
+    "dlm.protocol.permits:_HANDLES": (1 << 41, LOCK_FIELD),
+    "dlm.protocol.permits:_SIZES": (2048, LOCK_FIELD),
     "dlm.table.copies.keep_time:KEEP_ASIDE": (0x901, TOKEN_KEY),
     "dlm.table.copies.lease:ASIDE": (0x101, TOKEN_KEY),
     "dlm.table.copies.provisional:PROVISIONAL_ASIDE": (0xF01, TOKEN_KEY),
@@ -102,7 +102,7 @@ UPGRADE = (
 
 
 def test_the_constants_of_the_table_have_their_released_values() -> None:
-    assert {name: value for name, value in vars(protocol).items() if name.isupper()} == TABLE, UPGRADE
+    assert {name: value for name, value in vars(constants).items() if name.isupper()} == TABLE, UPGRADE
 
 
 @pytest.mark.parametrize("name", OTHERS)

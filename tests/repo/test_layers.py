@@ -76,9 +76,9 @@ PURE = (
     "vsync.types.status", "vsync.helpers.lately", "vsync.transport.quality.loss", "vsync.transport.quality.size_probe",
     "vsync.transport.datagrams.pieces", "vsync.helpers.shared_words",
     "vsync.ipc.remote.admission", "vsync.types.presets", "vsync.formats",
-    "dlm.idle_page", "dlm.restart_limits", "dlm.keep_secrets", "vsync.ipc.remote.lease", "vsync.helpers.arguments",
-    "dlm.passage", "dlm.permits",
-    "dlm.modes", "dlm.types", "dlm.errors", "dlm.arguments", "dlm.table", "dlm.table.copies", "dlm.node",
+    "dlm.protocol.idle_page", "dlm.protocol.restart_limits", "dlm.protocol.keep_secrets", "vsync.ipc.remote.lease", "vsync.helpers.arguments",
+    "dlm.protocol.passage", "dlm.protocol.permits",
+    "dlm.protocol.modes", "dlm.types", "dlm.errors", "dlm.protocol.arguments", "dlm.table", "dlm.table.copies", "dlm.node",
     "vsync.ipc.remote.pace", "dlm.client.session.core.states",
 )  # fmt: skip
 FORBIDDEN = {

@@ -8,8 +8,8 @@ from pkgutil import resolve_name
 
 from dlm.node.facts.access import QUOTAS
 from dlm.node.locks.handles import LOCKS_PER_NAME
+from dlm.table.constants import MAX_PER_USER, MAX_SPACES
 from dlm.table.grants.pins import Purpose
-from dlm.table.protocol import MAX_PER_USER, MAX_SPACES
 from vsync.ipc.room import OWN_DESCRIPTORS
 from vsync.ipc.server import MAX_UNSENT, PAUSE_UNSENT
 from vsync.runtime.process_setup import DESCRIPTORS
@@ -57,15 +57,19 @@ def test_the_table_has_every_limit():
 
 #: By the beginning of a row of the first table: the numbers in it, each as a constant and the unit of the page.
 SIZES = {
-    "Lock name": ["dlm.arguments:MAX_NAME", "dlm.arguments:MAX_RECIPE_NAME", "dlm.libdlm.lockspace:RESNAME_MAXLEN"],
-    "Lockspace name": ["dlm.arguments:MAX_SPACE_NAME"],
+    "Lock name": [
+        "dlm.protocol.arguments:MAX_NAME",
+        "dlm.protocol.arguments:MAX_RECIPE_NAME",
+        "dlm.libdlm.lockspace:RESNAME_MAXLEN",
+    ],
+    "Lockspace name": ["dlm.protocol.arguments:MAX_SPACE_NAME"],
     "Name of a group": ["vsync.services.groups.service:NAME_LIMIT"],
     "The `name` of a client": ["vsync.ipc.channel:MAX_CLIENT_NAME"],
-    "[Value block]": ["dlm.arguments:VALUE_LIMIT/1024", "dlm.arguments:MAX_VALUE_LIMIT/1024"],
-    "Lock delay": ["dlm.arguments:MAX_DELAY_MS/1000"],
+    "[Value block]": ["dlm.protocol.arguments:VALUE_LIMIT/1024", "dlm.protocol.arguments:MAX_VALUE_LIMIT/1024"],
+    "Lock delay": ["dlm.protocol.arguments:MAX_DELAY_MS/1000"],
     "Locks in one call": ["dlm.node.locks.multilocks:MAX_BATCH"],
     "Permits": ["dlm.recipes.semaphore:MAX_PERMITS"],
-    "Parties": ["dlm.passage:MAX_PARTIES"],
+    "Parties": ["dlm.protocol.passage:MAX_PARTIES"],
     "Identity": ["dlm.recipes.election:MAX_IDENTITY"],
     "Period": ["dlm.types.periods:LONGEST_S/86400"],
     "Message": ["vsync.types.views:MAX_MESSAGE/1048576"],

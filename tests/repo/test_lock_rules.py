@@ -31,6 +31,6 @@ def test_every_cited_id_is_defined():
         for path in (ROOT / package).rglob("*.py")
         for rule in set(CITED.findall(path.read_text())) - COLUMNS
     }
-    assert ("dlm/arguments.py", "E5") in cited
+    assert ("dlm/protocol/arguments.py", "E5") in cited
     unknown = {(file, rule) for file, rule in cited if rule not in known}
     assert [(file, rule) for file, rule in unknown if not (file.endswith("mutants.py") and rule in moments)] == []

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from dlm.modes import EX, NL
 from dlm.node.requests import verbs
+from dlm.protocol.modes import EX, NL
 from tests.live.cores import Cores
 from vsync.service import Credentials
 from vsync.services import nodes, status

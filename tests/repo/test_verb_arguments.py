@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from dlm.modes import EX, NL
 from dlm.node.requests import plain_requests, verbs
 from dlm.node.requests.known_arguments import DLM
+from dlm.protocol.modes import EX, NL
 from tests.live.cores import Cores
 from vsync.cluster.management import commands
 from vsync.service import Credentials, Service
@@ -112,7 +112,7 @@ def names_read(path):
 @pytest.mark.parametrize(
     ("patterns", "tables"),
     [
-        (["dlm/arguments.py", "dlm/table/lockspace_options.py", "dlm/node/**/*.py"], [DLM]),
+        (["dlm/protocol/arguments.py", "dlm/table/lockspace_options.py", "dlm/node/**/*.py"], [DLM]),
         (["vsync/services/groups/*.py"], [GROUP]),
         (["vsync/services/states/*.py"], [STATES]),
         (["vsync/services/*.py"], [NODE, NODES]),

@@ -10,7 +10,7 @@ from functools import partial
 
 import dlm
 from dlm.cli.run.locked_command import LOCK_LOST, NOT_ACQUIRED, LockedCommand, Options
-from dlm.modes import NAMES
+from dlm.protocol.modes import NAMES
 from dlm.types.names import name_bytes, name_text
 from dlm.types.periods import Periods
 from vsync.errors import NotConnected

@@ -28,7 +28,7 @@ from dlm.client.session.owners.client_blocks import ClientBlocks
 from dlm.client.session.owners.surroundings import server_is_exiting, server_is_starting
 from dlm.client.session.session import Session
 from dlm.errors import ConfigError, NotConnected
-from dlm.keep_secrets import SECRET_BYTES
+from dlm.protocol.keep_secrets import SECRET_BYTES
 from vsync.helpers.forked import close_in_child
 from vsync.ipc.portability import require_gil
 

@@ -6,14 +6,14 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 from weakref import ref
 
-from dlm import arguments
 from dlm.client.session import replies
 from dlm.client.session.core.base_session import STOPPING
 from dlm.client.session.core.kept import Kept, Place
 from dlm.client.session.core.record import WRITERS, Record
 from dlm.client.session.deadline import Deadline
 from dlm.errors import DLMError, InvalidRequest, LockBusy, NotConnected
-from dlm.modes import ALTERNATIVES, is_down
+from dlm.protocol import arguments
+from dlm.protocol.modes import ALTERNATIVES, is_down
 from dlm.types.locks import Flag, Mode, Outcome
 from dlm.types.names import name_text
 from vsync.errors import RequestFailed

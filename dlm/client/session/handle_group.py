@@ -6,7 +6,6 @@ import itertools
 from collections.abc import Iterable, Mapping, Sequence
 from typing import overload
 
-from dlm.arguments import split_by_size
 from dlm.client.session.any_handle import AnyHandle
 from dlm.client.session.core.record import Released, Unlock
 from dlm.client.session.core.states import ENDED, REQUESTED
@@ -16,6 +15,7 @@ from dlm.client.session.handle import H
 from dlm.client.session.requests import request_args
 from dlm.client.session.session import Session
 from dlm.errors import InvalidRequest, NotHeld
+from dlm.protocol.arguments import split_by_size
 from dlm.types.locks import Mode
 from dlm.types.names import MAX_TOGETHER, name_bytes, name_text
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any, Generic, Self, TypeVar, cast
 
-from dlm import arguments
 from dlm.client.session import replies
 from dlm.client.session.any_handle import AnyHandle
 from dlm.client.session.callbacks import HandleWatch, fitted
@@ -31,6 +30,7 @@ from dlm.client.session.requests import LockRequest, WhenNoQuorum, acquire_plain
 from dlm.client.session.session import Session
 from dlm.client.session.transaction import Transaction
 from dlm.errors import Deadlock, LockLost, LockTimeout, NoQuorum, NotConnected, NotStored, SessionLost
+from dlm.protocol import arguments
 from dlm.types.locks import NO_FLAGS, Flag, LockReport, Mode
 from dlm.types.names import name_bytes, name_text
 from vsync.errors import VsyncError

@@ -7,9 +7,10 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from dlm import arguments, errors
-from dlm.arguments import BadArgument
+from dlm import errors
 from dlm.client.session.owners.surroundings import in_event_loop, in_plain_pool, spawned_greenlet
+from dlm.protocol import arguments
+from dlm.protocol.arguments import BadArgument
 from dlm.types.deadlock import cycle_from, cycle_text
 from dlm.types.locks import LOW_LEVEL, Flag, Holder
 from dlm.types.names import name_bytes, name_text

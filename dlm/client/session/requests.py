@@ -25,7 +25,7 @@ from dlm.client.session.owners.surroundings import server_is_starting
 from dlm.client.session.session import Session
 from dlm.client.session.transaction import in_transaction
 from dlm.errors import DLMError, InvalidRequest, LockTimeout
-from dlm.permits import permit_name
+from dlm.protocol.permits import permit_name
 from dlm.types.locks import NO_FLAGS, Flag, Mode
 from vsync.ipc.reply import Reply
 

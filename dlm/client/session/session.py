@@ -15,7 +15,7 @@ from dlm.client.session.keeping import renewal
 from dlm.client.session.keeping.keeper import Keeper
 from dlm.client.session.keeping.verdicts import UNATTENDED
 from dlm.client.session.owners.surroundings import ENCLOSING
-from dlm.keep_secrets import SECRET_BYTES
+from dlm.protocol.keep_secrets import SECRET_BYTES
 from dlm.types.names import name_text
 from vsync.helpers.forked import close_in_child
 

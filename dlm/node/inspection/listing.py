@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import msgpack
 
-from dlm.modes import EX, NAMES, NL, NONE
 from dlm.node.former_waiters import first_waiter, is_wanted_by_first_waiter
 from dlm.node.holders import lock_row
+from dlm.protocol.modes import EX, NAMES, NL, NONE
 from dlm.table.grants.overdue import without_overdue
 from dlm.table.grants.permits import has_only_overdue_permits
 from dlm.table.grants.resource import Resource, State

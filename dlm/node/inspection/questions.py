@@ -19,12 +19,12 @@ from typing import Any
 
 import msgpack
 
-from dlm.arguments import BadArgument
 from dlm.node.inspection import listing
 from dlm.node.inspection.master_answers import Answer, Answers
 from dlm.node.inspection.pace import TURN, Pace
 from dlm.node.inspection.turns import Question, Turns
 from dlm.node.lockspaces.access import LockspaceAccess
+from dlm.protocol.arguments import BadArgument
 from dlm.table import bodies
 from dlm.table.copies.outbox import Mark
 from dlm.table.copies.replica import Replica, State

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from dlm.modes import EX
 from dlm.node.inspection.listing import look
+from dlm.protocol.modes import EX
 from dlm.table.grants.lock import Lock
 from dlm.table.grants.resource import Resource
 from dlm.table.messages import key_of, split_key

@@ -17,7 +17,7 @@ from functools import partial
 from typing import Any
 
 from dlm.node.locks.handles import Sessions
-from dlm.table import protocol
+from dlm.table import constants
 from dlm.table.budget import ITEM_COST, BackgroundJobs
 from dlm.table.copies.recording import message_row, word_row
 from dlm.table.copies.replica import Replica
@@ -76,7 +76,7 @@ class Recorders:
             "node": host.me.node,
             "cluster": host.config.cluster,
             "position": table.applied,
-            "every": protocol.MARK_EVERY,
+            "every": constants.MARK_EVERY,
             "now": table.now,
         }
 

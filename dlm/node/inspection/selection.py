@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
-from dlm import arguments
 from dlm.node.inspection.listing import locks_of
 from dlm.node.inspection.recipes import holders_of
+from dlm.protocol import arguments
 from dlm.table.grants.permits import ANCHOR
 from dlm.table.grants.resource import Resource
 from dlm.table.names.directory import PRIVATE

@@ -11,9 +11,9 @@ from functools import cache
 from itertools import islice
 from typing import cast
 
-from dlm.modes import COMPATIBLE, NAMES, NONE
 from dlm.node.inspection.recipes import holders_of, recipe_at
 from dlm.node.locks.private_names import PrivateNames
+from dlm.protocol.modes import COMPATIBLE, NAMES, NONE
 from dlm.table.copies.replica import Replica
 from dlm.table.grants.lock import Lock, State
 from dlm.table.grants.pins import PIN

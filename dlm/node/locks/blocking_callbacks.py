@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from dlm.modes import COMPATIBLE, NONE, PR
 from dlm.node.locks.handles import Handle
+from dlm.protocol.modes import COMPATIBLE, NONE, PR
 from vsync.service import Host
 
 

@@ -1,7 +1,7 @@
 """The cached locks of this node's clients, and when the node takes them back.
 
 An idle lock must look like a free one. So the node takes a cached lock back before anybody requests its name or
-looks at it. It does not ask the client, but reads the idle page (``dlm.idle_page``). An idle lock is released. One
+looks at it. It does not ask the client, but reads the idle page (``dlm.protocol.idle_page``). An idle lock is released. One
 in use becomes an ordinary lock, which its client releases.
 
 On a private name that takes no message. On a shared name the other nodes hear the result as UNLOCK or IN_USE; until
@@ -15,12 +15,12 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import NamedTuple
 
-from dlm import idle_page
-from dlm.modes import COMPATIBLE, EX, NL, NONE, fences_of
 from dlm.node.locks.handles import Handle, Request, Sessions
 from dlm.node.locks.operations import Operations
 from dlm.node.locks.private_names import PrivateNames
 from dlm.node.locks.replies import Replies
+from dlm.protocol import idle_page
+from dlm.protocol.modes import COMPATIBLE, EX, NL, NONE, fences_of
 from dlm.table.budget import ITEM_COST
 from dlm.table.copies.replica import Replica
 from dlm.table.copies.schedule import Stage

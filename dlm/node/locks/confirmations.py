@@ -11,13 +11,13 @@ from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from typing import Any
 
-from dlm.arguments import BadArgument
 from dlm.node.jobs import PacedJobs
 from dlm.node.locks.deferred_replies import (
     Confirmation,
     DeferredReplies,
 )
 from dlm.node.locks.handles import BY_NODE, Handle, Sessions
+from dlm.protocol.arguments import BadArgument
 from dlm.table.copies.replica import Replica
 from vsync.types.views import RingId
 

@@ -9,8 +9,8 @@ value block: any lock keeps a block that others write, and writes are not counte
 
 from __future__ import annotations
 
-from dlm.arguments import BadArgument
 from dlm.node.locks.handles import Sessions
+from dlm.protocol.arguments import BadArgument
 from dlm.table.lockspaces import Space
 from vsync.types import limits
 from vsync.types.limits import Shares

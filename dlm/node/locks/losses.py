@@ -17,9 +17,9 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from itertools import islice
 
-from dlm.modes import NONE
 from dlm.node.locks.handles import Handle, Session, Sessions
-from dlm.restart_limits import OVERDUE_US
+from dlm.protocol.modes import NONE
+from dlm.protocol.restart_limits import OVERDUE_US
 from dlm.table.copies.replica import Replica
 from dlm.table.copies.schedule import Stage
 from dlm.table.effects import Expired

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from dlm.arguments import split_by_size
-from dlm.modes import FORCEUNLOCK, IVVALBLK, PW
 from dlm.node.locks.handles import Handle, MultiLock, Sessions
 from dlm.node.locks.private_names import PrivateNames
 from dlm.node.locks.replies import Replies
+from dlm.protocol.arguments import split_by_size
+from dlm.protocol.modes import FORCEUNLOCK, IVVALBLK, PW
 from dlm.table import bodies
 from dlm.table.copies.replica import Replica
 from dlm.table.deadlocks.breaking import enter_multilock

@@ -16,9 +16,9 @@ from collections.abc import Iterable, Iterator, Sequence
 from heapq import heappop, heappush
 from typing import NamedTuple
 
-from dlm.modes import EX, PERMIT
 from dlm.node.jobs import WINDOW, PacedJobs
-from dlm.restart_limits import MAX_OVERDUE, OVERDUE_US
+from dlm.protocol.modes import EX, PERMIT
+from dlm.protocol.restart_limits import MAX_OVERDUE, OVERDUE_US
 from dlm.table.budget import ITEM_COST
 from dlm.table.copies.lease import stretched
 from dlm.table.copies.replica import Replica

@@ -14,7 +14,6 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-from dlm import arguments
 from dlm.node.facts.access import ACCEPT, doubt_text
 from dlm.node.jobs import PacedJobs
 from dlm.node.locks.cached_locks import CachedLocks
@@ -31,6 +30,7 @@ from dlm.node.lockspaces.owners import creation
 from dlm.node.lockspaces.refusals import refusal, refuse
 from dlm.node.lockspaces.revocation import Revocation
 from dlm.node.stop_phase import Stop
+from dlm.protocol import arguments
 from dlm.table import bodies
 from dlm.table.budget import ITEM_COST
 from dlm.table.copies.replica import Replica

@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Any
 
-from dlm.table import protocol
+from dlm.table import constants
 from dlm.table.lockspace_options import Configured, Ownership
 from dlm.table.lockspaces import CREATE, Spaces
 from vsync.helpers.text import as_word, shell_words
@@ -40,10 +40,10 @@ def without_room(configured: Configured, spaces: Spaces) -> Iterator[Problem]:
     missing = {name: file.uid for name, file in configured.owners.items() if spaces.get(name) is None}
     owned = Counter(space.uid for space in spaces) if missing else Counter()
     for name, uid in sorted(missing.items()):
-        if len(spaces.by_name) >= protocol.MAX_SPACES:
-            why = f"the cluster has {protocol.MAX_SPACES}"
-        elif uid and owned[uid] >= protocol.MAX_PER_USER:
-            why = f"user {uid} has {protocol.MAX_PER_USER}"
+        if len(spaces.by_name) >= constants.MAX_SPACES:
+            why = f"the cluster has {constants.MAX_SPACES}"
+        elif uid and owned[uid] >= constants.MAX_PER_USER:
+            why = f"user {uid} has {constants.MAX_PER_USER}"
         else:
             continue
         yield Problem(

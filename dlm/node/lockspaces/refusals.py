@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from dlm import arguments
 from dlm.node.locks.operations import NO_TABLE
+from dlm.protocol import arguments
 from dlm.table.copies.replica import Replica
 
 _WORDS = {

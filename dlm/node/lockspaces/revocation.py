@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-from dlm.modes import FORCEUNLOCK, IVVALBLK, NONE
 from dlm.node.locks.cached_locks import CachedLocks
 from dlm.node.locks.handles import Handle, Sessions
 from dlm.node.locks.operations import Operations
 from dlm.node.locks.replies import Replies
 from dlm.node.locks.taken_locks import TakenLocks
 from dlm.node.lockspaces.refusals import refuse
+from dlm.protocol.modes import FORCEUNLOCK, IVVALBLK, NONE
 from dlm.table.budget import ITEM_COST
 from dlm.table.copies.replica import Replica
 from dlm.table.lockspaces import Space

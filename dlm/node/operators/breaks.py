@@ -18,8 +18,6 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any
 
-from dlm.arguments import BadArgument
-from dlm.modes import NL, NONE
 from dlm.node.inspection import listing
 from dlm.node.jobs import PacedJobs
 from dlm.node.locks.cached_locks import CachedLocks
@@ -29,6 +27,8 @@ from dlm.node.locks.orphan_permissions import acting_uid, may_drop
 from dlm.node.locks.parked_locks import ParkedLocks
 from dlm.node.locks.replies import Replies
 from dlm.node.locks.taken_locks import TakenLocks
+from dlm.protocol.arguments import BadArgument
+from dlm.protocol.modes import NL, NONE
 from dlm.table import bodies
 from dlm.table.copies.replica import Replica, State
 from dlm.table.grants.lock import NOBODY, Key, Lock

@@ -11,8 +11,6 @@ from __future__ import annotations
 from collections.abc import Generator, Iterator, Mapping
 from typing import Any
 
-from dlm import arguments
-from dlm.modes import NAMES, NL, NONE, ORPHAN
 from dlm.node.jobs import PacedJobs
 from dlm.node.locks.cached_locks import CachedLocks
 from dlm.node.locks.handles import Handle, Session, Sessions
@@ -21,6 +19,8 @@ from dlm.node.locks.operations import Operations
 from dlm.node.locks.replies import Replies
 from dlm.node.operators.restart_size import restart_warnings
 from dlm.node.stop_phase import BY_STOP, Stop
+from dlm.protocol import arguments
+from dlm.protocol.modes import NAMES, NL, NONE, ORPHAN
 from dlm.table.budget import ITEM_COST
 from dlm.table.copies.replica import Replica
 from dlm.table.messages import LOCK, split_key

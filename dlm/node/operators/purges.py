@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Generator, Iterator
 from functools import partial
 
-from dlm.modes import NONE
 from dlm.node.jobs import PacedJobs
 from dlm.node.locks.cached_locks import AT_ONCE, CachedLocks
 from dlm.node.locks.handles import Handle, Sessions
 from dlm.node.locks.operations import Operations
 from dlm.node.locks.orphan_permissions import may_drop
 from dlm.node.locks.taken_locks import TakenLocks
+from dlm.protocol.modes import NONE
 from dlm.table.budget import ITEM_COST
 from dlm.table.copies.replica import Replica
 from dlm.table.names.sharded import walk

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import math
 
-from dlm import restart_limits
 from dlm.node.locks.handles import Session, Sessions
+from dlm.protocol import restart_limits
 from dlm.table.copies.replica import Replica
 from dlm.table.grants.pins import PIN
 from dlm.table.names.directory import SHARED

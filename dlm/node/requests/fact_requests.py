@@ -6,13 +6,13 @@ the name had to become shared first, the view has changed, or the disks are stal
 
 from __future__ import annotations
 
-from dlm import arguments
-from dlm.arguments import BadArgument
 from dlm.node.facts import access
 from dlm.node.locks.lock_shares import lock_size
 from dlm.node.locks.orphan_permissions import administers
 from dlm.node.node import LockNode
 from dlm.node.requests.lock_requests import Args, Verb, entered_space, handle_of, session_of
+from dlm.protocol import arguments
+from dlm.protocol.arguments import BadArgument
 from dlm.table import bodies
 from dlm.table.facts import DOUBT
 from dlm.table.grants.pins import Purpose, count_pins

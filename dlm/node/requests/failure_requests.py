@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from dlm import arguments
-from dlm.arguments import BadArgument
 from dlm.node.locks.orphan_permissions import administers
 from dlm.node.node import LockNode
+from dlm.protocol import arguments
+from dlm.protocol.arguments import BadArgument
 
 Args = Mapping[str, Any]
 

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from dlm import arguments
-from dlm.arguments import BadArgument
-from dlm.modes import NONE
 from dlm.node.locks.handles import Handle
 from dlm.node.node import LockNode
 from dlm.node.requests.lock_requests import Args, Verb, handle_of
+from dlm.protocol import arguments
+from dlm.protocol.arguments import BadArgument
+from dlm.protocol.modes import NONE
 
 
 def _limited(service: LockNode, session: int, args: Args) -> Handle:

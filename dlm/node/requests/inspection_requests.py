@@ -6,7 +6,6 @@ from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from typing import Any
 
-from dlm import arguments
 from dlm.node.inspection import listing
 from dlm.node.inspection.selection import Selection
 from dlm.node.inspection.turns import Question
@@ -17,6 +16,7 @@ from dlm.node.notices import findings, notices
 from dlm.node.requests import wait_reasons as waiting
 from dlm.node.requests import why
 from dlm.node.requests.longest_waits import waits
+from dlm.protocol import arguments
 from dlm.table.messages import key_of
 from dlm.table.names import past
 from dlm.table.names.directory import Placement

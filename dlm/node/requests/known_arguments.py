@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dlm.arguments import FLAGS
+from dlm.protocol.arguments import FLAGS
 from vsync.helpers.arguments import Arguments
 
 _FLAGS = " ".join(FLAGS)  # the handlers refuse those that do not fit, and name the rule

@@ -9,9 +9,9 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any
 
-from dlm import arguments
 from dlm.node.locks.orphan_permissions import administers
 from dlm.node.node import LockNode
+from dlm.protocol import arguments
 from dlm.table import lockspace_options as options
 from dlm.table.failures import EVERYWHERE
 from dlm.table.lockspaces import CREATE, EXCLUSIVE, OPEN

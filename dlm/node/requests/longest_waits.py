@@ -6,7 +6,6 @@ from collections.abc import Generator, Iterator, Mapping
 from itertools import islice
 from typing import Any
 
-from dlm import arguments
 from dlm.node.inspection import listing
 from dlm.node.inspection.questions import BATCH, PAGE_BYTES
 from dlm.node.inspection.selection import Selection
@@ -15,6 +14,7 @@ from dlm.node.inspection.waiters import Waiter, began
 from dlm.node.locks.lockspace_visibility import may_see
 from dlm.node.node import LockNode
 from dlm.node.requests import wait_reasons
+from dlm.protocol import arguments
 from dlm.table.messages import split_key
 from vsync.types.status.rows import Wait, Waits
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from dlm import arguments
 from dlm.node.locks.orphan_permissions import administers
 from dlm.node.node import LockNode
 from dlm.node.operators.breaks import caller_text
+from dlm.protocol import arguments
 from dlm.table.messages import key_of
 
 Args = Mapping[str, Any]

@@ -9,11 +9,11 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from dlm.arguments import MAX_NAME
-from dlm.modes import EX, NL, NONE, VALBLK
 from dlm.node.locks.handles import Handle, Request
 from dlm.node.locks.lock_shares import lock_size
 from dlm.node.node import LockNode
+from dlm.protocol.arguments import MAX_NAME
+from dlm.protocol.modes import EX, NL, NONE, VALBLK
 from dlm.table.messages import LOCK
 from vsync.types import limits
 

@@ -14,7 +14,6 @@ from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import Any, cast
 
-from dlm.modes import NAMES, NONE, PERMIT
 from dlm.node.inspection.questions import BATCH
 from dlm.node.inspection.recipes import holders_of, recipe_at
 from dlm.node.inspection.turns import Question
@@ -22,7 +21,8 @@ from dlm.node.locks.handles import Session
 from dlm.node.locks.lockspace_visibility import hidden_wait, may_see
 from dlm.node.node import LockNode
 from dlm.node.requests import wait_reasons as waiting
-from dlm.permits import CALLER
+from dlm.protocol.modes import NAMES, NONE, PERMIT
+from dlm.protocol.permits import CALLER
 from dlm.table.deadlocks.search import blockers
 from dlm.table.grants.lock import Key, Lock, State
 from dlm.table.grants.overdue import without_overdue

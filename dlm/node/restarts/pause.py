@@ -7,10 +7,10 @@ kept, and a client may be stalled, so it also gives up when no lock has been kep
 
 from __future__ import annotations
 
-from dlm.modes import NONE
 from dlm.node.locks.handles import Session, Sessions
 from dlm.node.locks.kept_locks import KeptLocks
 from dlm.node.locks.replies import Replies
+from dlm.protocol.modes import NONE
 from dlm.table.copies.replica import Replica
 
 #: As a share of the lease. A lock that looks kept may not be: its client has yet to read the reply to KEEP, or it

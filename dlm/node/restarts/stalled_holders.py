@@ -10,15 +10,15 @@ from __future__ import annotations
 from collections import OrderedDict
 from contextlib import suppress
 
-from dlm.arguments import BadArgument
-from dlm.keep_secrets import secret_from, ticket_of
-from dlm.modes import NONE
 from dlm.node.jobs import WINDOW
 from dlm.node.locks.cached_locks import HandleId
 from dlm.node.locks.handles import BY_NODE, Handle, Sessions
 from dlm.node.locks.kept_locks import KeptLocks
 from dlm.node.locks.taken_locks import TakenLocks
 from dlm.node.lockspaces.access import LockspaceAccess
+from dlm.protocol.arguments import BadArgument
+from dlm.protocol.keep_secrets import secret_from, ticket_of
+from dlm.protocol.modes import NONE
 from dlm.table.copies.replica import Replica
 from dlm.table.copies.schedule import Stage
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Any
 
-from dlm.table import protocol, snapshot
+from dlm.table import constants, snapshot
 from dlm.table.bodies import RefillSome
 from dlm.table.budget import Start
 from dlm.table.effects import Effects
@@ -49,11 +49,11 @@ class ReplayedTable(Table):
         return super().apply(origin, message, start)
 
     def refill_fences(self, entry: DirectoryEntry, count: int) -> None:
-        super().refill_fences(entry, protocol.FENCE_BLOCK if self._has_old_rules and count else count)
+        super().refill_fences(entry, constants.FENCE_BLOCK if self._has_old_rules and count else count)
 
     def reserve_fences(self, entry: DirectoryEntry) -> None:
         if self._has_old_rules:
-            self.last_fence += protocol.FENCE_BLOCK
+            self.last_fence += constants.FENCE_BLOCK
         else:
             super().reserve_fences(entry)
 

@@ -15,7 +15,7 @@ from enum import Enum
 from functools import partial
 from typing import Any
 
-from dlm.table import bodies, protocol
+from dlm.table import bodies, constants
 from dlm.table.bodies import KEY
 from dlm.table.budget import Start
 from dlm.table.checksum import DivergenceCheck
@@ -183,7 +183,7 @@ class Replica:
         if effects is None:
             return None
         self.replay_log.append((position, origin, message))
-        if not self.table.applied % protocol.MARK_EVERY:
+        if not self.table.applied % constants.MARK_EVERY:
             names = self.checker.applied(self.table)
             if names:
                 self.send(Kind.LOOK, bodies.Look(names))

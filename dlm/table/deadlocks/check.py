@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Container, Iterable, Iterator
 
-from dlm.modes import COMPATIBLE
+from dlm.protocol.modes import COMPATIBLE
 from dlm.table.budget import Steps
 from dlm.table.deadlocks.search import Graph, Holders, Node
 from dlm.table.deadlocks.wait_summaries import Summary, Targets

@@ -21,7 +21,7 @@ from collections.abc import Iterable, Mapping
 from heapq import heappop, heappush
 from typing import NamedTuple
 
-from dlm.modes import ALTERNATIVES, CONFLICTING, NODLCKBLK, NODLCKWT, NONE, NOORDER
+from dlm.protocol.modes import ALTERNATIVES, CONFLICTING, NODLCKBLK, NODLCKWT, NONE, NOORDER
 from dlm.table.budget import Steps, result_of
 from dlm.table.grants.lock import Key, Lock, State
 from dlm.table.grants.resource import Resource

@@ -10,7 +10,7 @@ from __future__ import annotations
 import re
 from typing import Any
 
-from dlm.modes import CR, VALBLK
+from dlm.protocol.modes import CR, VALBLK
 from dlm.table import bodies
 from dlm.table.effects import Counted, Effects
 from dlm.table.grants import pins

@@ -19,9 +19,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from dlm.modes import NL, NODLCKWT, NOQUEUE, PARTY, VALBLK
-from dlm.passage import ARRIVAL, LAST_GENERATION, MAGIC, PASSAGE, PASSED, STATE, UNCONFIRMED
-from dlm.permits import FORMER_RECIPE, MISMATCH
+from dlm.protocol.modes import NL, NODLCKWT, NOQUEUE, PARTY, VALBLK
+from dlm.protocol.passage import ARRIVAL, LAST_GENERATION, MAGIC, PASSAGE, PASSED, STATE, UNCONFIRMED
+from dlm.protocol.permits import FORMER_RECIPE, MISMATCH
 from dlm.table.grants.lock import Effect, EffectKind, Lock, LockEffects, State
 
 if TYPE_CHECKING:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from dlm.modes import COMPATIBLE, CW, EX, NOQUEUEBAST, PR, is_middle
+from dlm.protocol.modes import COMPATIBLE, CW, EX, NOQUEUEBAST, PR, is_middle
 from dlm.table.grants.lock import Effect, EffectKind, Lock, LockEffects, State
 from dlm.table.grants.lock_counts import CONFLICTS
 

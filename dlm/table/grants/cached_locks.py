@@ -15,7 +15,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from dlm.modes import HEADQUE, NOQUEUE
+from dlm.protocol.modes import HEADQUE, NOQUEUE
 from dlm.table.grants.lock import Key, Lock, LockEffects, State
 from dlm.table.grants.lock_counts import CONFLICTS, UNITS
 

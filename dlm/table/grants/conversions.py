@@ -7,7 +7,7 @@ queue. So the later one is refused, or one of them gives up its mode while it wa
 
 from __future__ import annotations
 
-from dlm.modes import (
+from dlm.protocol.modes import (
     COMPATIBLE,
     CONVDEADLK,
     DEMOTED,

@@ -7,7 +7,7 @@ from enum import IntEnum
 from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
-from dlm.modes import NONE, NOTIFY, PERSISTENT
+from dlm.protocol.modes import NONE, NOTIFY, PERSISTENT
 
 if TYPE_CHECKING:
     from dlm.table.messages import Op

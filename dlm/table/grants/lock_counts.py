@@ -6,7 +6,7 @@ name with one EX lock it is 1. The other fields have room for more locks than th
 
 from __future__ import annotations
 
-from dlm.modes import CONFLICTING, CR, CW, EX, NL, NONE, PR, PW
+from dlm.protocol.modes import CONFLICTING, CR, CW, EX, NL, NONE, PR, PW
 
 _FIELDS = {EX: (0, 4), PW: (4, 4), PR: (8, 24), CW: (32, 24), CR: (56, 24), NL: (80, 24)}  #: lowest bit, bits
 

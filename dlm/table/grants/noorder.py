@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from dlm.modes import NONE, NOORDER, is_down
+from dlm.protocol.modes import NONE, NOORDER, is_down
 from dlm.table.grants.lock import LockEffects
 
 if TYPE_CHECKING:

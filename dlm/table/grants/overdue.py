@@ -10,7 +10,7 @@ from collections import Counter, OrderedDict
 from collections.abc import Iterable, Iterator, Mapping
 from copy import copy
 
-from dlm.modes import EX, NL, PERMIT, PW
+from dlm.protocol.modes import EX, NL, PERMIT, PW
 from dlm.table.grants.lock import Lock
 from dlm.table.grants.lock_counts import CONFLICTS, UNITS, mask_of
 from dlm.table.grants.resource import Resource

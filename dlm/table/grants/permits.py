@@ -16,8 +16,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
-from dlm.modes import EX, NL, NOQUEUE, PERMIT, VALBLK
-from dlm.permits import FORMER_RECIPE, MISMATCH, Size, permit_name
+from dlm.protocol.modes import EX, NL, NOQUEUE, PERMIT, VALBLK
+from dlm.protocol.permits import FORMER_RECIPE, MISMATCH, Size, permit_name
 from dlm.table import bodies, multilock
 from dlm.table.budget import ITEM_COST
 from dlm.table.effects import Effects, PermitChosen

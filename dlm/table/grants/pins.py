@@ -12,7 +12,7 @@ from __future__ import annotations
 from enum import IntEnum
 from typing import TYPE_CHECKING
 
-from dlm.modes import NL
+from dlm.protocol.modes import NL
 from dlm.table.grants.lock import NOBODY, Lock, State
 from dlm.table.grants.lock_counts import UNITS
 

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from enum import IntEnum
 from typing import Any
 
-from dlm.table import protocol
+from dlm.table import constants
 from dlm.table.grants.lock import Key
 from dlm.table.grants.resource import Context, Resource
 from dlm.table.messages import Op
@@ -98,7 +98,7 @@ class FenceReserve:
     @property
     def next_block(self) -> int:
         """The size to ask for. So a name takes tokens in proportion to its use."""
-        return min(self.block * GROWTH, protocol.FENCE_BLOCK)
+        return min(self.block * GROWTH, constants.FENCE_BLOCK)
 
     def encode(self, base: int) -> tuple[Any, ...]:
         """Return a msgpack-able tuple. It has the distances of the tokens from ``base``, which are short."""

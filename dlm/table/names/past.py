@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from dlm.modes import NONE
+from dlm.protocol.modes import NONE
 from dlm.table.names.history import PLACEMENTS, Event, Held, Past, _holders, _people, plain
 from dlm.table.state import TableState
 

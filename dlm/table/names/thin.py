@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from dlm.modes import NONE, VALBLK
+from dlm.protocol.modes import NONE, VALBLK
 from dlm.table.grants.lock import GRANTED, Effect, Key, Lock, effect_of
 from dlm.table.grants.resource import PLAIN_FLAGS, Context, Resource
 from dlm.table.names.directory import DirectoryEntry, FenceReserve, Thin

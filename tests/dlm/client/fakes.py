@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping
 from concurrent.futures import Future
 from typing import Any
 
-from dlm import idle_page
+from dlm.protocol import idle_page
 from vsync.errors import NotConnected
 from vsync.service import SharedMemory
 

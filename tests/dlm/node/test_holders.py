@@ -1,7 +1,7 @@
 """Which holders a refusal names, and how much work that takes."""
 
-from dlm.modes import CR, EX, NL, PR, PW
 from dlm.node import holders
+from dlm.protocol.modes import CR, EX, NL, PR, PW
 from tests.live.cores import Cores
 
 

@@ -6,8 +6,8 @@ from itertools import count
 
 import pytest
 
-from dlm.arguments import SMALL_VALUE, VALUE_LIMIT
-from dlm.modes import EX, NL
+from dlm.protocol.arguments import SMALL_VALUE, VALUE_LIMIT
+from dlm.protocol.modes import EX, NL
 from dlm.types.periods import UNFINISHED, encode_record
 from tests.dlm.bus import LEASE, Bus
 from tests.dlm.sharing_users import ANN, ANN_TOO, BOB, ROOT, taken

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from dlm.modes import CACHE, EX, NL, NOORDER, NOQUEUE, NOTIFY, PR
+from dlm.protocol.modes import CACHE, EX, NL, NOORDER, NOQUEUE, NOTIFY, PR
 from dlm.table.budget import ITEM_COST, UNLIMITED, run_for
 from dlm.table.copies.catch_up import ReplayLog
 from dlm.table.copies.state_transfer import Joiner

@@ -11,10 +11,10 @@ from typing import Any
 
 import pytest
 
-from dlm.modes import EX, NL
 from dlm.node.jobs import WINDOW
 from dlm.node.locks.handles import Handles
 from dlm.node.locks.unused_names import GIVE_BACK_AFTER_US
+from dlm.protocol.modes import EX, NL
 from dlm.table.names.sorted_keys import SortedKeys
 from tests.dlm.bus import CLIENT
 from tests.dlm.crowded import Crowded, all_lost, eviction, forced_release, release, session_end

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import pytest
 
-from dlm.modes import CW, EX, NL, PR
+from dlm.protocol.modes import CW, EX, NL, PR
 from dlm.table.messages import key_of
 from tests.dlm.bus import CLIENT, LEASE, MS, Bus
 

@@ -6,7 +6,7 @@ from functools import partial
 
 import pytest
 
-from dlm import idle_page
+from dlm.protocol import idle_page
 from dlm.table.budget import UNLIMITED
 from dlm.table.lockspaces import Release
 from tests.dlm.bus import LEASE, MS

@@ -6,8 +6,8 @@ from dataclasses import replace
 
 import pytest
 
-from dlm.modes import EX, NL
 from dlm.node.locks.handles import LOCKS_PER_NAME
+from dlm.protocol.modes import EX, NL
 from dlm.table.copies.replica import NUMBERS_LIMIT
 from dlm.table.messages import Kind
 from tests.dlm.bus import LEASE, MS, Bus, FakeHost

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from dlm.modes import CR, CW, EX, NL, PR, PW
+from dlm.protocol.modes import CR, CW, EX, NL, PR, PW
 from tests.dlm.bus import CLIENT, LEASE, MS, Bus
 
 BAD: list[tuple[str, str, dict[str, Any]]] = [

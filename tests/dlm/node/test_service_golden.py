@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from dlm.modes import ALTMODE, DEMOTED, NAMES
+from dlm.protocol.modes import ALTMODE, DEMOTED, NAMES
 from tests.dlm.bus import CLIENT, LEASE, Bus, Node
 from tests.dlm.golden import GOLDEN, STEP, VALUES, steps
 

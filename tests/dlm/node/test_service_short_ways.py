@@ -10,8 +10,8 @@ from typing import Any
 import msgpack
 import pytest
 
-from dlm.modes import EX, NL
 from dlm.node.requests import lock_requests, plain_requests
+from dlm.protocol.modes import EX, NL
 from dlm.table import messages
 from dlm.table.copies.schedule import Schedule
 from dlm.table.messages import Kind, decode

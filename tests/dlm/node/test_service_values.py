@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from dlm.modes import CR, CW, EX, MODES, NAMES, NL, PR, PW, VALNOTVALID
+from dlm.protocol.modes import CR, CW, EX, MODES, NAMES, NL, PR, PW, VALNOTVALID
 from tests.dlm.bus import CLIENT, LEASE, Bus
 
 KEEPER = 9

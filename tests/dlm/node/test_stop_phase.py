@@ -2,8 +2,8 @@
 
 import pytest
 
-from dlm.modes import EX, NL
 from dlm.node.stop_phase import BY_STOP, Event, Phase, Stop
+from dlm.protocol.modes import EX, NL
 
 REQUESTS = {"EX": ("lock", EX), "NL": ("lock", NL), "resume": ("resume",)}
 

@@ -9,7 +9,7 @@ import pytest
 import dlm
 from dlm.client.session.deadline import Deadline
 from dlm.client.session.flows import Claims, run
-from dlm.passage import MAGIC, STATE
+from dlm.protocol.passage import MAGIC, STATE
 from dlm.recipes.barrier import BarrierBase
 from dlm.recipes.notifier import Notifier
 from tests.waiting import until

@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 import dlm
-from dlm.modes import NL
 from dlm.node.locks import deferred_replies
 from dlm.node.locks.confirmations import Confirmations
 from dlm.node.lockspaces.access import LockspaceAccess
+from dlm.protocol.modes import NL
 from dlm.table.copies.replica import State
 from tests.dlm.bus import LEASE, MS, Bus
 from tests.dlm.fencing import FencedBus

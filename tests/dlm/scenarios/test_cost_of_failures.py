@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from dlm.modes import CR, EX, NL, PR, PW
+from dlm.protocol.modes import CR, EX, NL, PR, PW
 from dlm.table.names.directory import Placement
 from tests.dlm.stage import Stage
 from tests.lab.locks.simulated_clients import Operation

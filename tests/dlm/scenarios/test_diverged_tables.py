@@ -7,8 +7,8 @@ from collections.abc import Callable
 
 import pytest
 
-from dlm.modes import EX, NL, PR
-from dlm.table import protocol
+from dlm.protocol.modes import EX, NL, PR
+from dlm.table import constants
 from dlm.table.table import Table
 from tests.lab.locks.rules import TableRules
 from tests.lab.locks.workload import LockOptions, LockPlugin
@@ -37,7 +37,7 @@ class Listening(LockPlugin):
 
 @pytest.fixture(autouse=True)
 def often(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(protocol, "MARK_EVERY", 5)
+    monkeypatch.setattr(constants, "MARK_EVERY", 5)
 
 
 def test_no_false_alarm() -> None:

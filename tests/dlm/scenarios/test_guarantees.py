@@ -8,7 +8,7 @@ from dataclasses import replace
 
 import pytest
 
-from dlm.modes import EX, NL
+from dlm.protocol.modes import EX, NL
 from tests.dlm.operated import LONG, Operated
 from tests.dlm.stage import Stage
 from tests.lab.ring.frame_faults import TYPE_AT

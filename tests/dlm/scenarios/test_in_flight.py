@@ -10,7 +10,7 @@ import itertools
 
 import pytest
 
-from dlm.modes import EX, NL, PR
+from dlm.protocol.modes import EX, NL, PR
 from dlm.table.messages import Kind, key_of
 from tests.dlm.bus import CLIENT, LEASE, MS, Bus
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from dlm.modes import EX, NL, PR
+from dlm.protocol.modes import EX, NL, PR
 from dlm.table.messages import Kind, key_of
 from tests.dlm.bus import LEASE, MS, Bus
 

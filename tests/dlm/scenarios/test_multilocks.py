@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from dlm.modes import EX, PR
+from dlm.protocol.modes import EX, PR
 from dlm.table import multilock
 from tests.dlm.stage import Stage
 from tests.lab.locks.random_clients import LockOptions

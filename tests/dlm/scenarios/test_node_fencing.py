@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from dlm.modes import EX
 from dlm.node.service import DlmService
+from dlm.protocol.modes import EX
 from tests.effort import effort
 from tests.lab.locks.simulated_clients import Operation
 from tests.lab.locks.workload import LockOptions, LockPlugin

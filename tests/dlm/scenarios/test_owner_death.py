@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 
 import pytest
 
-from dlm.modes import CW, EX, NL, NONE, PR
+from dlm.protocol.modes import CW, EX, NL, NONE, PR
 from tests.lab.locks.simulated_clients import Handle, Operation
 from tests.lab.locks.workload import LockOptions, LockPlugin
 from tests.lab.ring.simulator.cluster import SimCluster

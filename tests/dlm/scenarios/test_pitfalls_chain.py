@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from dlm.modes import EX, NL
+from dlm.protocol.modes import EX, NL
 from tests.dlm.stage import Stage
 from tests.lab.locks.simulated_clients import Handle, Operation
 from tests.lab.ring.frame_faults import MESSAGE_FRAMES, TYPE_AT

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from dlm.modes import EX, NL, PR
+from dlm.protocol.modes import EX, NL, PR
 from dlm.table.copies import state_transfer as transfer
 from tests.dlm.stage import Stage
 from tests.lab.locks.simulated_clients import Client, Operation

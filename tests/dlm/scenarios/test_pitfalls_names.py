@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from dlm.modes import EX, NL
+from dlm.protocol.modes import EX, NL
 from dlm.table.names.directory import Placement
 from tests.dlm.stage import IDLE, Stage
 from tests.lab.locks.simulated_clients import Operation

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from dlm.modes import EX, NL, PR
+from dlm.protocol.modes import EX, NL, PR
 from tests.dlm.bus import Bus
 from tests.dlm.stage import IDLE, Stage
 from tests.lab.ring.frame_faults import TYPE_AT

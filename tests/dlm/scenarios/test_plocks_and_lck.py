@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from dlm.modes import CR, EX, MODES, NL, PR
+from dlm.protocol.modes import CR, EX, MODES, NL, PR
 from dlm.table.copies import state_transfer as transfer
 from dlm.table.messages import Kind, decode, encode, key_of
 from dlm.table.table import Table

@@ -4,7 +4,7 @@ from collections import Counter
 
 import pytest
 
-from dlm.modes import EX
+from dlm.protocol.modes import EX
 from tests.live.cores import Cores
 from vsync.wire.frames import FrameType
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from dlm.modes import ALTMODE, CR, CW, DEMOTED, EX, NL, PR, PW, VALNOTVALID
+from dlm.protocol.modes import ALTMODE, CR, CW, DEMOTED, EX, NL, PR, PW, VALNOTVALID
 from dlm.table.messages import key_of
 from tests.dlm.bus import LEASE, Bus
 

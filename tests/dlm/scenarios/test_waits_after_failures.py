@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from dlm.modes import NL, PR
+from dlm.protocol.modes import NL, PR
 from dlm.table.lockspace_options import Options
 from tests.dlm.stage import IDLE, Stage
 from tests.lab.locks.simulated_clients import Client, Operation

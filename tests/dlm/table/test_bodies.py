@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from dlm.permits import Size
+from dlm.protocol.permits import Size
 from dlm.table import bodies, messages
 from dlm.table.messages import Kind
 from vsync.types.views import NO_RING

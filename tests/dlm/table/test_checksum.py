@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from dlm.modes import CR, EX, NL, PR
+from dlm.protocol.modes import CR, EX, NL, PR
 from dlm.table import checksum as checks
-from dlm.table import protocol
+from dlm.table import constants
 from dlm.table.checksum import MISSING, diverged
 from dlm.table.copies import state_transfer as transfer
 from dlm.table.grants.lock import Lock
@@ -33,7 +33,7 @@ EVERY = 8
 
 @pytest.fixture(autouse=True)
 def often(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(protocol, "MARK_EVERY", EVERY)
+    monkeypatch.setattr(constants, "MARK_EVERY", EVERY)
 
 
 @pytest.fixture

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from dlm.modes import CR, EX, NL, PR
+from dlm.protocol.modes import CR, EX, NL, PR
 from dlm.table.budget import ITEM_COST
 from dlm.table.grants.resource import EffectKind
 from dlm.table.messages import Kind, key_of

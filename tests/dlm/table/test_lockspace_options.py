@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from dlm.arguments import BadArgument
 from dlm.plugin import service
+from dlm.protocol.arguments import BadArgument
 from dlm.table.lockspace_options import DELAY, FENCING, PLAIN, RECOVERY, Configured, Options, given, words
 from vsync.errors import ConfigError
 from vsync.types.views import ClusterConfig, Peer

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 import dlm
-from dlm.modes import EX, PR
+from dlm.protocol.modes import EX, PR
 from dlm.table.snapshot import StateCopy
 from dlm.table.table import Table
 from tests.dlm.bus import Bus
@@ -57,7 +57,7 @@ def test_only_the_table_reads_its_entries_without_deferred_changes():
 
 @fails_with(named(MUTANTS, "a refused multi-lock reviews a name that has gone"), raises=KeyError)
 def test_a_refused_multilock_may_name_the_eldest_vacant_name(monkeypatch):
-    monkeypatch.setattr("dlm.table.protocol.VACANT_KEPT", 1)
+    monkeypatch.setattr("dlm.table.constants.VACANT_KEPT", 1)
     bus = Bus()
     ask(bus, bus.lock(1, b"z", PR)[0])
     rid, h = bus.lock_all(2, b"m", (b"z", PR))

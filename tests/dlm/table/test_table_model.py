@@ -17,7 +17,7 @@ import pytest
 from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
 
-from dlm.modes import FORCEUNLOCK, IVVALBLK
+from dlm.protocol.modes import FORCEUNLOCK, IVVALBLK
 from dlm.table.copies.surviving_state import StateSummary, primary_view
 from dlm.table.grants.conversions import convert
 from dlm.table.grants.resource import Effect, Lock

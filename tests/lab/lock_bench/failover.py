@@ -28,7 +28,7 @@ from contextlib import ExitStack
 from typing import Any, NamedTuple
 
 import dlm
-from dlm.modes import NL
+from dlm.protocol.modes import NL
 from tests.lab.lock_bench.lockers import Holder, Locker, Waiter, connect_all, shared_name, victims
 from tests.lab.lock_bench.measuring import Bench
 from tests.lab.ring_bench.ordering.bare_hop import BareHop

@@ -13,7 +13,7 @@ from concurrent.futures import Future
 from typing import Any, NamedTuple
 
 import dlm
-from dlm.modes import EX, NL
+from dlm.protocol.modes import EX, NL
 from tests.lab.ring_bench.worker_processes import Handler, Workers
 from vsync.errors import VsyncError
 from vsync.helpers.clock import boot_us

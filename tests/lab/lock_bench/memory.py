@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack
 
-from dlm.modes import EX
+from dlm.protocol.modes import EX
 from tests.lab.lock_bench.lockers import Holder, until
 from tests.lab.lock_bench.measuring import Bench, Daemons
 from tests.lab.ring_bench.report.rows import Row, Sample

@@ -29,7 +29,7 @@ from contextlib import ExitStack
 from typing import Any, NamedTuple
 
 import dlm
-from dlm.modes import NL
+from dlm.protocol.modes import NL
 from tests.lab.lock_bench.lockers import (
     KINDS,
     POLL_S,

@@ -7,8 +7,8 @@ from collections.abc import Callable, Sequence
 from random import Random
 from typing import Any
 
-from dlm.modes import EX, NONE
 from dlm.node.service import DlmService
+from dlm.protocol.modes import EX, NONE
 from tests.lab.locks.rules import FenceRules, HolderRules, ValueRules
 from tests.lab.locks.simulated_clients import Client, Handle, Operation, Page
 from tests.lab.ring.simulator.cluster import SimCluster

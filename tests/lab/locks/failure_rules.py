@@ -14,7 +14,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from dlm.modes import COMPATIBLE, NL
+from dlm.protocol.modes import COMPATIBLE, NL
 from dlm.table.lockspace_options import DELAY, FENCING, RECOVERY, Options, words
 from tests.lab.locks.table_watch import Entered
 from vsync.testing.violation import Violation

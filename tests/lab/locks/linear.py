@@ -37,7 +37,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 
 from dlm.client.session.conversion import both
-from dlm.modes import COMPATIBLE, NAMES
+from dlm.protocol.modes import COMPATIBLE, NAMES
 from dlm.types.locks import Mode
 from tests.lab.locks.calls import BUSY, PASSING, Handle, History, Note, Op, Problem, Result, Verb, What, read
 

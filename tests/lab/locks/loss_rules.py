@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
-from dlm.modes import NAMES
+from dlm.protocol.modes import NAMES
 from dlm.table.copies.surviving_state import summaries_of
 from dlm.table.grants.lock import State
 from dlm.table.messages import key_of

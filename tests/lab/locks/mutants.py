@@ -21,13 +21,11 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
-from dlm import idle_page
 from dlm.client.session import conversion
 from dlm.client.session.core import states
 from dlm.client.session.core.kept import Kept
 from dlm.client.session.core.lock_cache import CachedLocks
 from dlm.client.session.keeping.keeper import Keeper
-from dlm.modes import EX, MODES
 from dlm.node import announcements
 from dlm.node.departure import Departure
 from dlm.node.failures.node_fencing import Fencing
@@ -40,6 +38,8 @@ from dlm.node.locks.taken_locks import TakenLocks
 from dlm.node.node import LockNode
 from dlm.node.service import DlmService
 from dlm.node.transitions import Transitions
+from dlm.protocol import idle_page
+from dlm.protocol.modes import EX, MODES
 from dlm.table import lockspace_messages, lockspace_options
 from dlm.table.copies import lease, surviving_state
 from dlm.table.copies.catch_up import ReplayLog

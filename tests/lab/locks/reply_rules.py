@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from dlm.modes import ALTMODE, CW, DEMOTED, PR, VALNOTVALID
+from dlm.protocol.modes import ALTMODE, CW, DEMOTED, PR, VALNOTVALID
 from tests.lab.locks.simulated_clients import Operation
 from vsync.testing.violation import Violation
 

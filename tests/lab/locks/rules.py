@@ -26,7 +26,7 @@ from typing import TYPE_CHECKING, Protocol
 
 import msgpack
 
-from dlm.modes import COMPATIBLE, MODES, NAMES, NONE, NOORDER, NOQUEUE, PARTY, PERMIT, PW
+from dlm.protocol.modes import COMPATIBLE, MODES, NAMES, NONE, NOORDER, NOQUEUE, PARTY, PERMIT, PW
 from dlm.table import bodies, multilock
 from dlm.table.copies.backlog import HeldBack, Installed
 from dlm.table.copies.provisional import PROVISIONAL_ASIDE

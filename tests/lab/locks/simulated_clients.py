@@ -11,7 +11,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
-from dlm.modes import CR, CW, NL, NONE, PR, is_down, is_middle
+from dlm.protocol.modes import CR, CW, NL, NONE, PR, is_down, is_middle
 
 if TYPE_CHECKING:
     from tests.lab.ring.simulator.host import SimNode

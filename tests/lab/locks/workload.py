@@ -12,10 +12,10 @@ from functools import partial
 from random import Random
 from typing import Any
 
-from dlm.modes import COMPATIBLE, NAMES, NONE
 from dlm.node.failures.node_fencing import STARTUP_US
 from dlm.node.service import DlmService
 from dlm.plugin import service as make_service
+from dlm.protocol.modes import COMPATIBLE, NAMES, NONE
 from dlm.table.grants.pins import PIN
 from dlm.table.lockspace_options import PLAIN, Options
 from tests.lab.locks.client_requests import ClientRequests

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from dlm.modes import COMPATIBLE, NAMES
+from dlm.protocol.modes import COMPATIBLE, NAMES
 from tests.dlm.story import LEASE, Story
 from tests.lab.locks.calls import Note, Result, Verb, What, parse
 

@@ -15,7 +15,7 @@ from dataclasses import replace
 import pytest
 
 from dlm.client.session.conversion import both
-from dlm.modes import COMPATIBLE, NAMES
+from dlm.protocol.modes import COMPATIBLE, NAMES
 from dlm.types.locks import Mode
 from tests.lab.locks.calls import History, Note, Result, Verb, What, read
 from tests.lab.locks.linear import Grant, grants_of, judge, order_problems

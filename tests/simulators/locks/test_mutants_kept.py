@@ -11,8 +11,8 @@ from unittest.mock import patch
 
 import pytest
 
-from dlm.modes import PR
 from dlm.node.locks.parked_locks import ParkedLocks
+from dlm.protocol.modes import PR
 from tests.dlm.keeping import FOREVER, KEEP_S, LEASE_S, KeepStage
 from tests.lab.locks.mutants import KEPT
 from tests.lab.locks.programs.beliefs import would_be_valid

@@ -12,7 +12,7 @@ import pytest
 
 import dlm
 from dlm.client.session.flows import Flow
-from dlm.modes import MODES
+from dlm.protocol.modes import MODES
 from dlm.types.locks import LOW_LEVEL, Flag
 from tests.dlm.stage import IDLE, Stage
 from tests.lab.locks.mutants import CALM, DEATHS

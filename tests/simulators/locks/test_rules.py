@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from dlm.modes import CR, CW, EX, NL, PR, PW
+from dlm.protocol.modes import CR, CW, EX, NL, PR, PW
 from dlm.table.grants.resource import Resource
 from tests.dlm.bus import Bus
 from tests.lab.locks.rules import ChainRules, FenceRules, HolderRules, TableRules, ValueRules, watch_queues

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from dlm.modes import EX
+from dlm.protocol.modes import EX
 from tests.lab.locks.simulated_clients import Client, Handle
 from tests.lab.locks.workload import LockOptions, LockPlugin
 from tests.lab.ring.simulator.cluster import SimCluster

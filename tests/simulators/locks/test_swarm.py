@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from dlm.arguments import FLAGS
 from dlm.client.session.janitor import do
 from dlm.client.session.reporting.observer import Observer
-from dlm.modes import EX
 from dlm.node.requests.verbs import VERBS
+from dlm.protocol.arguments import FLAGS
+from dlm.protocol.modes import EX
 from dlm.table.lockspace_options import PLAIN, Options
 from tests.effort import FRESH_SEED, effort
 from tests.known_seeds import RARE, breaks_its_known_seed

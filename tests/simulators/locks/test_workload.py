@@ -10,7 +10,7 @@ from dataclasses import replace
 
 import pytest
 
-from dlm.modes import NONE, PR
+from dlm.protocol.modes import NONE, PR
 from tests.dlm.stage import Stage
 from tests.effort import FRESH_SEED, effort
 from tests.lab.locks.mutants import CUT_OFF, keeping

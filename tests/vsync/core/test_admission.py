@@ -2,7 +2,7 @@
 
 import pytest
 
-from dlm.modes import EX, NL
+from dlm.protocol.modes import EX, NL
 from dlm.table.bodies import Cause
 from dlm.table.messages import Kind
 from tests.live.cores import Cores

@@ -12,7 +12,6 @@ import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Self, cast
 
-from dlm.arguments import VALUE_LIMIT
 from dlm.client.session import replies
 from dlm.client.session.core.lock_cache import CachedLocks
 from dlm.client.session.core.states import DAEMON_GONE, EVICTED, FORKED, RESUMABLE_REASONS, SUSPENDED
@@ -22,6 +21,7 @@ from dlm.client.session.flows import CANCEL_SCOPE, Claims, Driver
 from dlm.client.session.loss_log import LossLog
 from dlm.client.session.transaction import checked_xid, current_xid
 from dlm.errors import DLMError, ForkedProcess, InvalidRequest, LockTimeout, NoQuorum, NotConnected
+from dlm.protocol.arguments import VALUE_LIMIT
 from vsync import errors as vsync_errors
 from vsync.helpers.shared_words import SharedMemory
 from vsync.ipc.reply import Reply, Signal
@@ -96,7 +96,7 @@ class BaseSession:
         self.registered: dict[int, Record] = {}  #: the locks that have not been released, by number
         self.indexes: list[dict[object, list[Record]]] = []  #: see ``Session.records_of``; read it in ``root``
         self.cache = CachedLocks(channel.shared or SharedMemory())  #: locks that stay after their release
-        self.marks = self.cache.page.words  #: the node marks broken locks there (``dlm.idle_page``)
+        self.marks = self.cache.page.words  #: the node marks broken locks there (``dlm.protocol.idle_page``)
         self.window = Window(channel, driver, self.clock_us, SERVICE)
         self._probes: dict[str, Reply] = {}  #: the latest one of each lockspace
         self._closed: str | None = None

@@ -24,8 +24,8 @@ from dlm.client.session.core.states import (
     Protection,
 )
 from dlm.errors import NotConnected
-from dlm.idle_page import SLOTS
-from dlm.keep_secrets import secret_from
+from dlm.protocol.idle_page import SLOTS
+from dlm.protocol.keep_secrets import secret_from
 from vsync.ipc.reply import Reply
 
 if TYPE_CHECKING:

@@ -1,7 +1,7 @@
 """The locks that a client keeps after their release: which ones, and with which fencing tokens.
 
 Each such lock is an *entry*: used by one handle, idle, or ended. An idle lock can be taken again without a message,
-if its lease is still valid. The node takes it back whenever it likes (``dlm.idle_page``), so the client may just
+if its lease is still valid. The node takes it back whenever it likes (``dlm.protocol.idle_page``), so the client may just
 forget it. An entry belongs to one thread or task, as deadlock detection goes by owners.
 
 Each use has a fencing token of its own: the node reserved a block of them at the grant, and those of the next
@@ -18,8 +18,8 @@ from __future__ import annotations
 import itertools
 from os import getpid
 
-from dlm.idle_page import SLOTS, begin_use, end_use
-from dlm.modes import EX, MAX_FENCES, PR, PW
+from dlm.protocol.idle_page import SLOTS, begin_use, end_use
+from dlm.protocol.modes import EX, MAX_FENCES, PR, PW
 from vsync.helpers.shared_words import SharedMemory
 
 Key = tuple[str, bytes, int, int]  #: lockspace, name, mode, owner

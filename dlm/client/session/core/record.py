@@ -13,7 +13,6 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Protocol
 
-from dlm.arguments import SMALL_VALUE
 from dlm.client.session import replies
 from dlm.client.session.core import states
 from dlm.client.session.core.states import (
@@ -34,8 +33,9 @@ from dlm.client.session.core.states import (
 )  # fmt: skip
 from dlm.client.session.loss_log import Loss
 from dlm.errors import InvalidRequest, LockLost, NotHeld
-from dlm.idle_page import SLOTS
-from dlm.modes import COMPATIBLE
+from dlm.protocol.arguments import SMALL_VALUE
+from dlm.protocol.idle_page import SLOTS
+from dlm.protocol.modes import COMPATIBLE
 from dlm.types.locks import Mode, Outcome
 from dlm.types.names import name_text
 from vsync.ipc.reply import Reply, Signal

@@ -81,8 +81,8 @@ from collections.abc import Mapping
 from enum import IntEnum, auto
 from typing import Literal, TypeVar
 
-from dlm.modes import is_down
-from dlm.restart_limits import OVERDUE_US
+from dlm.protocol.modes import is_down
+from dlm.protocol.restart_limits import OVERDUE_US
 
 # -- why a lock is not valid. ``replies.LOST_TEXT`` has all reasons
 

@@ -30,7 +30,7 @@ from dlm.client.session.keeping.keeps import REFUSALS, TICKET_AFTER_US, Keeps, o
 from dlm.client.session.keeping.moves import Moves
 from dlm.client.session.keeping.verdicts import Verdicts
 from dlm.errors import NotConnected
-from dlm.restart_limits import MAX_KEPT_PER_SESSION
+from dlm.protocol.restart_limits import MAX_KEPT_PER_SESSION
 from vsync.helpers.cpython import call_after_joining_threads
 from vsync.ipc.channel import ThreadChannel
 from vsync.ipc.reply import Reply

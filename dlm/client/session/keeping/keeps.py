@@ -18,7 +18,7 @@ from dlm.client.session.core.kept import Kept, KeptLocks
 from dlm.client.session.core.record import Record
 from dlm.client.session.core.states import NEW, REQUESTED, SUSPENDED, Interest, Protection
 from dlm.client.session.keeping.batches import Batches
-from dlm.restart_limits import MAX_KEPT_PER_SESSION, MAX_TICKETS_PER_SESSION
+from dlm.protocol.restart_limits import MAX_KEPT_PER_SESSION, MAX_TICKETS_PER_SESSION
 from vsync.ipc.reply import Reply
 
 TICKET_AFTER_US = 1_000_000  #: A default local lock gets a ticket when it has been held for so long.

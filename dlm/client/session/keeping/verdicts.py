@@ -23,8 +23,8 @@ from dlm.client.session.core.states import FORGOTTEN, Attention, Event
 from dlm.client.session.deadline import GRACE_S, Deadline
 from dlm.client.session.keeping.moves import Moves
 from dlm.errors import LockLost, NoQuorum
-from dlm.modes import COMPATIBLE
-from dlm.restart_limits import MAX_TICKETS_PER_SESSION
+from dlm.protocol.modes import COMPATIBLE
+from dlm.protocol.restart_limits import MAX_TICKETS_PER_SESSION
 
 REVIEWS_PER_LEASE = 4
 LOCKS_PER_REVIEW = 1000  #: on average; more locks are reviewed less often

@@ -52,7 +52,7 @@ class Play:
         if event == 4:
             channel.page = channel.page[0] + 1, channel.page[1]  # an eviction follows the grant
         if "cache" in args:
-            dlm.idle_page.offer(channel.shared, args["h"])
+            dlm.protocol.idle_page.offer(channel.shared, args["h"])
         return grant
 
     def step(self):

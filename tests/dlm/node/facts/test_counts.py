@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from dlm.modes import EX, NL
 from dlm.node.facts import access
+from dlm.protocol.modes import EX, NL
 from dlm.table.table import Table
 from tests.dlm.disks import COUNTER, DiskStage
 from tests.dlm.keeping import LEASE_S

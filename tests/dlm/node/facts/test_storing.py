@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from dlm.modes import EX, NL, PR
+from dlm.protocol.modes import EX, NL, PR
 from dlm.table import facts
 from tests.dlm.disks import COUNTER, DiskStage
 from tests.dlm.keeping import KEEP_S, LEASE_S

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from dlm.modes import EX
 from dlm.node.failures.node_fencing import STARTUP_US
+from dlm.protocol.modes import EX
 from tests.dlm.fenced_bus import GRACE_PERIOD, anew
 from tests.dlm.fencing import SECOND, FencedBus, refused
 from tests.dlm.space_requests import done

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from dlm.modes import EX
 from dlm.node.failures.node_fencing import PAUSE_US, RETRY_US, STARTUP_US
+from dlm.protocol.modes import EX
 from dlm.table.messages import Kind
 from tests.dlm.bus import MS
 from tests.dlm.fenced_bus import GRACE_PERIOD, anew

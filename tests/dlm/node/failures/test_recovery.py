@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from dlm.modes import EX, NL, PR
+from dlm.protocol.modes import EX, NL, PR
 from dlm.table.copies.lease import stretched
 from dlm.table.effects import FailureResolved
 from dlm.table.failures import EVERYWHERE, Failure, Failures

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from dlm.modes import PR
 from dlm.node.inspection import pace, questions, turns
+from dlm.protocol.modes import PR
 from tests.dlm.bus import MS
 from tests.dlm.crowd import Crowd
 

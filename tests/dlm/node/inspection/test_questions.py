@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
-from dlm.arguments import MAX_NAME, MAX_VALUE_LIMIT
-from dlm.modes import EX, NL, PR
 from dlm.node.inspection import questions, turns
 from dlm.node.locks.handles import LOCKS_PER_NAME
 from dlm.node.service import MAX_PROGRAM
+from dlm.protocol.arguments import MAX_NAME, MAX_VALUE_LIMIT
+from dlm.protocol.modes import EX, NL, PR
 from dlm.table.messages import Kind
 from tests.dlm.asking import answer, ask
 from tests.dlm.bus import LEASE, MS, Bus

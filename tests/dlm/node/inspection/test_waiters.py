@@ -7,11 +7,11 @@ import zlib
 
 import pytest
 
-from dlm.modes import EX, PR
 from dlm.node import service
 from dlm.node.inspection import questions
 from dlm.node.locks.private_names import YIELD_AFTER_US
 from dlm.node.requests import longest_waits
+from dlm.protocol.modes import EX, PR
 from dlm.table.messages import Kind, decode, encode
 from tests.dlm.asking import answer, ask
 from tests.dlm.bus import MS, Bus

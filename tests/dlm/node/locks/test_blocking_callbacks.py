@@ -1,6 +1,6 @@
 """A callback that had to wait is sent only if its holder still wants callbacks."""
 
-from dlm.modes import EX, PR, PW
+from dlm.protocol.modes import EX, PR, PW
 from tests.dlm.stage import Stage
 
 

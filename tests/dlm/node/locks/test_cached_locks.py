@@ -6,11 +6,11 @@ import random
 
 import pytest
 
-from dlm import idle_page
-from dlm.modes import EX, NL, PR
 from dlm.node.inspection import listing
 from dlm.node.locks import cached_locks
 from dlm.node.locks.cached_locks import CACHED_FOR_US
+from dlm.protocol import idle_page
+from dlm.protocol.modes import EX, NL, PR
 from dlm.table.messages import key_of
 from tests.dlm.asking import ask
 from tests.dlm.bus import CLIENT, LEASE, MS, Bus

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from dlm.modes import EX, NL, PR
+from dlm.protocol.modes import EX, NL, PR
 from dlm.table import budget
 from dlm.table.budget import ITEM_COST, UNLIMITED, BackgroundJobs
 from dlm.table.messages import Kind, decode, key_of

@@ -3,9 +3,9 @@
 from random import Random
 from types import SimpleNamespace
 
-from dlm.modes import EX, NONE, PR, VALBLK
 from dlm.node.locks.deferred_replies import nothing_waits, stable_after, why_deferred
 from dlm.node.locks.handles import Handle, Request
+from dlm.protocol.modes import EX, NONE, PR, VALBLK
 from dlm.table.grants.lock import GRANTED, Effect, EffectKind
 from dlm.table.lockspace_options import PLAIN
 from dlm.table.messages import Kind

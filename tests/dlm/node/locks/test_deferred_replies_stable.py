@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import pytest
 
-from dlm.modes import EX, NL, PR
+from dlm.protocol.modes import EX, NL, PR
 from tests.dlm.bus import LEASE, MS, Bus
 from tests.dlm.told import Told, done, stable
 

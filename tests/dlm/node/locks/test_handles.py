@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from dlm.modes import EX, NL, PERSISTENT, PR
 from dlm.node.locks import handles
 from dlm.node.locks.handles import Handle, Handles, Request
+from dlm.protocol.modes import EX, NL, PERSISTENT, PR
 from dlm.table.messages import Kind, key_of
 from tests.dlm.bus import Bus
 

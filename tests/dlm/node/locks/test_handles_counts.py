@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from dlm.modes import EX, NL
 from dlm.node.locks import handles
 from dlm.node.locks.handles import Handle, HandleCounts, Request
+from dlm.protocol.modes import EX, NL
 from dlm.table.messages import Kind
 from tests.dlm.bus import Bus
 

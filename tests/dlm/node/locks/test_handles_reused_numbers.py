@@ -8,7 +8,7 @@ import random
 
 import pytest
 
-from dlm.modes import EX, NL, PR
+from dlm.protocol.modes import EX, NL, PR
 from dlm.table.messages import key_of
 from tests.dlm.bus import CLIENT, LEASE, MS, Bus
 from tests.lab.locks.rules import contents_of

@@ -8,7 +8,7 @@ from __future__ import annotations
 import pytest
 
 import dlm
-from dlm.modes import EX, PR
+from dlm.protocol.modes import EX, PR
 from dlm.table.names.directory import Placement
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
 

@@ -6,11 +6,11 @@ from cProfile import Profile
 
 import pytest
 
-from dlm.modes import EX, NL, PR
 from dlm.node.locks import deferred_replies, kept_locks
 from dlm.node.locks.kept_locks import KeptLocks
 from dlm.node.locks.replies import Replies
 from dlm.node.locks.taken_locks import TakenLocks
+from dlm.protocol.modes import EX, NL, PR
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
 from tests.dlm.raw_sessions import Raw, secret, stable_stage
 from tests.mutation import fails_with, reverted

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from dlm.modes import EX
 from dlm.node.locks.lock_shares import LockShares
+from dlm.protocol.modes import EX
 from tests.dlm.bus import Bus
 from tests.dlm.sharing_users import ANN, ANN_TOO, BOB, ROOT, taken
 from vsync.service import Credentials

@@ -9,9 +9,9 @@ from dataclasses import replace
 
 import pytest
 
-from dlm.arguments import MAX_NAME, MAX_VALUE_LIMIT
-from dlm.modes import EX, NL
 from dlm.node.locks.lock_shares import lock_size
+from dlm.protocol.arguments import MAX_NAME, MAX_VALUE_LIMIT
+from dlm.protocol.modes import EX, NL
 from dlm.table.lockspaces import DEFAULT, Space
 from tests.dlm.bus import MS, Bus
 from tests.dlm.sharing_users import ANN, ANN_TOO, BOB, ROOT, taken

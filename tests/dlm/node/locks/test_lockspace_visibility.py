@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from dlm.modes import EX
+from dlm.protocol.modes import EX
 from dlm.recipes.notifier import group_of
 from dlm.types.deadlock import cycle_from, cycle_text
 from dlm.types.why import Why

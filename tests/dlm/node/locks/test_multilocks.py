@@ -7,13 +7,13 @@ from typing import Any
 
 import pytest
 
-from dlm.arguments import MAX_NAME
-from dlm.modes import CR, EX, NL, PR, PW
 from dlm.node.inspection import listing as queries
 from dlm.node.locks.handles import LOCKS_PER_NAME
 from dlm.node.locks.multilocks import MAX_BATCH, weight
 from dlm.node.locks.private_names import YIELD_AFTER_US
 from dlm.node.locks.unused_names import GIVE_BACK_AFTER_US
+from dlm.protocol.arguments import MAX_NAME
+from dlm.protocol.modes import CR, EX, NL, PR, PW
 from dlm.table.grants.lock import Lock, State
 from dlm.table.grants.resource import Context, Resource
 from dlm.table.messages import Kind, encode, key_of

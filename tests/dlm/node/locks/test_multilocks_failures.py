@@ -6,8 +6,8 @@ import random
 
 import pytest
 
-from dlm.modes import EX, PR
 from dlm.node.locks.private_names import YIELD_AFTER_US
+from dlm.protocol.modes import EX, PR
 from tests.dlm.bus import LEASE, MS, Bus
 from tests.dlm.forms import A, B, C, own, share
 

@@ -7,15 +7,15 @@ from typing import Any
 
 import pytest
 
-from dlm.modes import NL, PR
 from dlm.node.locks import private_names
 from dlm.node.locks.private_names import YIELD_AFTER_US
 from dlm.node.locks.unused_names import GIVE_BACK_AFTER_US
+from dlm.protocol.modes import NL, PR
 from dlm.table import multilock as multi
+from dlm.table.constants import OPERATION_BLOCK
 from dlm.table.copies.outbox import Outbox
 from dlm.table.deadlocks.search import Graph
 from dlm.table.messages import Kind, key_of
-from dlm.table.protocol import OPERATION_BLOCK
 from dlm.table.table import Effects, ReviewName, Table
 from tests.dlm.bus import LEASE, MS, Bus
 from tests.dlm.forms import FORMS, A, B, C, form, own, prepare, share, waiting

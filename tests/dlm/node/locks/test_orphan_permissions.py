@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from dlm.modes import EX, PR
+from dlm.protocol.modes import EX, PR
 from dlm.table.messages import Kind, decode
 from tests.dlm.bus import Bus
 from tests.dlm.orphaned import ROOT, left, names, orphans_in_table

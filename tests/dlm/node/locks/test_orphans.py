@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from dlm.modes import PR
+from dlm.protocol.modes import PR
 from tests.dlm.bus import LEASE, MS, Bus
 from tests.dlm.caching import done
 from tests.dlm.orphaned import ROOT, left, names, orphans_in_table

@@ -6,12 +6,12 @@ from cProfile import Profile
 
 import pytest
 
-from dlm.modes import CR, EX, NL, PR, PW
 from dlm.node.jobs import WINDOW
 from dlm.node.locks import parked_locks
 from dlm.node.locks.operations import Operations
 from dlm.node.locks.parked_locks import ParkedLocks
 from dlm.node.node import LockNode
+from dlm.protocol.modes import CR, EX, NL, PR, PW
 from dlm.table.copies.outbox import Outbox
 from dlm.table.copies.replica import Replica
 from dlm.table.failures import Failures

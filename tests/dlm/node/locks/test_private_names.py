@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from dlm.modes import EX, NL, PR
 from dlm.node.locks.private_names import YIELD_AFTER_US
 from dlm.node.locks.unused_names import GIVE_BACK_AFTER_US
+from dlm.protocol.modes import EX, NL, PR
 from dlm.table.messages import Kind, key_of
 from dlm.table.names.directory import Placement
 from dlm.table.table import Table
@@ -349,7 +349,7 @@ class TestTurns:
         assert bus.result(bus.call(3, "ls")) == []
 
     def test_the_eldest_goes(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        monkeypatch.setattr("dlm.table.protocol.VACANT_KEPT", 3)
+        monkeypatch.setattr("dlm.table.constants.VACANT_KEPT", 3)
         bus = Bus()
         for number in range(5):
             for node in (1, 2):

@@ -2,7 +2,7 @@
 
 import pytest
 
-from dlm.modes import EX
+from dlm.protocol.modes import EX
 from dlm.table.budget import ITEM_COST
 from tests.dlm.bus import LEASE, Bus
 from tests.dlm.told import Told

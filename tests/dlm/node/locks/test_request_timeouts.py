@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from dlm.modes import DEMOTED, EX, NL, PR, PW, TIMEOUT
 from dlm.node.locks.handles import Handle, Request
 from dlm.node.locks.request_timeouts import LOOKED_AT, MET, SLACK, Timeouts
+from dlm.protocol.modes import DEMOTED, EX, NL, PR, PW, TIMEOUT
 from dlm.table.budget import ITEM_COST
 from dlm.table.grants.conversions import convert
 from dlm.table.grants.lock import EffectKind, State

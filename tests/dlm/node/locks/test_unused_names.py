@@ -50,7 +50,7 @@ class Counting(Bus):
 
 
 def test_a_random_entity_takes_one_message(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("dlm.table.protocol.VACANT_KEPT", 40)  # so that the steady state comes soon
+    monkeypatch.setattr("dlm.table.constants.VACANT_KEPT", 40)  # so that the steady state comes soon
     bus = Counting()
     bus.wander(2000)
     sent = bus.wander(1000)

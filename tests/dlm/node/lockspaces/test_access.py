@@ -7,13 +7,13 @@ from typing import Any
 
 import pytest
 
-from dlm.arguments import MAX_VALUE_LIMIT, PERMISSIONS, VALUE_LIMIT
-from dlm.modes import EX, NL, PR
 from dlm.node.service import DlmService
+from dlm.protocol.arguments import MAX_VALUE_LIMIT, PERMISSIONS, VALUE_LIMIT
+from dlm.protocol.modes import EX, NL, PR
+from dlm.table.constants import MAX_PER_USER, MAX_SPACES
 from dlm.table.lockspaces import CREATE, DEFAULT, EXCLUSIVE, OPEN, Space, Spaces
 from dlm.table.messages import Kind, key_of, prefix_of
 from dlm.table.names.directory import Placement
-from dlm.table.protocol import MAX_PER_USER, MAX_SPACES
 from dlm.table.table import Table
 from tests.dlm.bus import LEASE, MS, Bus
 from tests.dlm.space_requests import as_user, done, refusals

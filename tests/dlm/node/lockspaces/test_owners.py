@@ -144,7 +144,7 @@ def test_with_a_daemon_and_its_file():
 
 @pytest.mark.parametrize(("limit", "why"), [("MAX_PER_USER", f"user {ANN} has 2"), ("MAX_SPACES", "cluster has 2")])
 def test_a_lockspace_beyond_a_limit_is_named(monkeypatch, limit, why):
-    monkeypatch.setattr(f"dlm.table.protocol.{limit}", 2)
+    monkeypatch.setattr(f"dlm.table.constants.{limit}", 2)
     bus = Told({0: {name: {"owner": ANN} for name in "xyz"}})
     bus.run()
     (finding,) = bus[1].service.status()["findings"]

@@ -7,8 +7,8 @@ from functools import partial
 
 import pytest
 
-from dlm import idle_page
-from dlm.modes import EX, NL, PR
+from dlm.protocol import idle_page
+from dlm.protocol.modes import EX, NL, PR
 from tests.dlm.bus import CLIENT, LEASE, MS, Bus
 from tests.dlm.caching import DEFAULT, ON_PURPOSE, again, done, holders, idle
 from tests.dlm.holding import hold

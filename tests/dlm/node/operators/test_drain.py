@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from dlm.modes import EX, NL
 from dlm.node.operators.drain import PER_SESSION
+from dlm.protocol.modes import EX, NL
 from tests.dlm.bus import Bus
 from tests.dlm.caching import again, done, idle
 from tests.dlm.holding import hold

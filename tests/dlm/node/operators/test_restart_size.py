@@ -7,9 +7,9 @@ from types import SimpleNamespace
 import pytest
 from click.testing import CliRunner
 
-from dlm import restart_limits
-from dlm.modes import PR
 from dlm.node.operators.restart_size import SAVE_AND_LOAD
+from dlm.protocol import restart_limits
+from dlm.protocol.modes import PR
 from dlm.table.names.sorted_keys import SortedKeys
 from tests.dlm.bus import Bus
 from tests.dlm.caching import done, idle

@@ -7,7 +7,7 @@ import pytest
 
 import dlm
 import vsync
-from dlm.modes import EX
+from dlm.protocol.modes import EX
 from dlm.testing.clusters.memory import MemoryCluster
 from tests.waiting import until
 from vsync.ipc.framing import Decoder, encode

@@ -7,8 +7,8 @@ from typing import Any
 import msgpack
 import pytest
 
-from dlm.modes import NL, PR
 from dlm.node.requests.wait_reasons import FOR, _span, records
+from dlm.protocol.modes import NL, PR
 from dlm.types.why import Withheld
 from tests.dlm.bus import LEASE, MS, Bus
 from tests.dlm.fencing import FencedBus, refused

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from dlm.modes import EX, NL, PR
 from dlm.node.requests.why import MAX_BLOCKERS, MAX_WAITS
+from dlm.protocol.modes import EX, NL, PR
 from dlm.types.why import Why
 from tests.dlm.bus import LEASE, MS, Bus
 

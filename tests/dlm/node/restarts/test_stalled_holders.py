@@ -6,8 +6,8 @@ from dataclasses import replace
 import pytest
 
 import dlm
-from dlm.keep_secrets import SECRET_BYTES
 from dlm.node.restarts.stalled_holders import STALL
+from dlm.protocol.keep_secrets import SECRET_BYTES
 from tests.dlm.bus import CLIENT, LEASE, Bus
 from tests.dlm.keeping import FOREVER, KEEP_S, LEASE_S, KeepStage
 

@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from dlm.modes import EX, NL
+from dlm.protocol.modes import EX, NL
 from dlm.table.copies.catch_up import PIECE, CatchUpReceiver, CatchUpSender, ReplayLog
 from dlm.table.copies.surviving_state import StateSummary, decide_view
 from dlm.table.messages import TAG, Kind, Message, decode

@@ -2,7 +2,7 @@
 
 import pytest
 
-from dlm.table import protocol
+from dlm.table import constants
 from dlm.table.copies.old_recordings import ReplayedTable
 from dlm.table.members import Membership
 from dlm.table.messages import Kind, Message
@@ -33,12 +33,12 @@ def blocks(table):
 
 
 def test_blocks_are_small_if_all_members_know_the_present_rules():
-    assert blocks(in_view(PRESENT)) == (protocol.FIRST_BLOCK, protocol.OPERATION_BLOCK, 100)
+    assert blocks(in_view(PRESENT)) == (constants.FIRST_BLOCK, constants.OPERATION_BLOCK, 100)
 
 
 @pytest.mark.parametrize("memberships", [(PRESENT, OLD), (FORMAT_3,)])
 def test_otherwise_they_are_large_and_a_request_for_another_size_is_ignored(memberships):
-    assert blocks(in_view(*memberships)) == (protocol.FENCE_BLOCK, protocol.FENCE_BLOCK, 0)
+    assert blocks(in_view(*memberships)) == (constants.FENCE_BLOCK, constants.FENCE_BLOCK, 0)
 
 
 def test_the_messages_before_a_view_follow_the_previous_rules():

@@ -6,8 +6,8 @@ from random import Random
 import msgpack
 import pytest
 
-from dlm.modes import EX
 from dlm.node.service import DlmService
+from dlm.protocol.modes import EX
 from dlm.table import messages
 from dlm.table.copies import outbox
 from dlm.table.copies.outbox import BATCH_BYTES, BATCH_MESSAGES, MAX_IN_FLIGHT, Outbox

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from dlm.modes import CR, EX, NL, PR
-from dlm.table import protocol
+from dlm.protocol.modes import CR, EX, NL, PR
+from dlm.table import constants
 from dlm.table.budget import ITEM_COST
 from dlm.table.copies.recording import Replay, frame, header, read
 from dlm.table.names.directory import DirectoryEntry
@@ -21,7 +21,7 @@ from vsync.errors import RecordingError
 
 @pytest.fixture(autouse=True)
 def often(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(protocol, "MARK_EVERY", 8)
+    monkeypatch.setattr(constants, "MARK_EVERY", 8)
 
 
 class Recorder:

@@ -1,7 +1,7 @@
 """A recording has the waiters of semaphores and barriers, and ends them in the same view as its node."""
 
-from dlm.modes import EX, NL
-from dlm.permits import FORMER_RECIPE
+from dlm.protocol.modes import EX, NL
+from dlm.protocol.permits import FORMER_RECIPE
 from dlm.table.copies import recording
 from tests.dlm.raw_sessions import Raw, stable_stage
 from tests.dlm.replaying import replayed

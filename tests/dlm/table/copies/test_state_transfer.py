@@ -7,7 +7,7 @@ import random
 import msgpack
 import pytest
 
-from dlm.modes import EX, NL, PR
+from dlm.protocol.modes import EX, NL, PR
 from dlm.table.budget import ITEM_COST, UNLIMITED
 from dlm.table.copies import state_transfer as transfer
 from dlm.table.copies.catch_up import ReplayLog

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from dlm.modes import EX, NL, PR
+from dlm.protocol.modes import EX, NL, PR
 from dlm.table.budget import ITEM_COST
 from dlm.table.copies.lease import stretched
 from dlm.table.copies.surviving_state import StateSummary, decide_view

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import pytest
 
-from dlm.modes import CR, CW, EX, NL, PR
+from dlm.protocol.modes import CR, CW, EX, NL, PR
 from tests.dlm.bus import CLIENT, Bus
 from tests.dlm.scene import A, B, C, Scene
 

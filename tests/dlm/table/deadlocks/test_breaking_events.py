@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import pytest
 
-from dlm.modes import CR, EX, NL, PR, PW
 from dlm.node.locks.private_names import YIELD_AFTER_US
+from dlm.protocol.modes import CR, EX, NL, PR, PW
 from dlm.table.messages import Kind, key_of
 from tests.dlm.bus import CLIENT, LEASE, MS
 from tests.dlm.scene import A, B, C, Scene

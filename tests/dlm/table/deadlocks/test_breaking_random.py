@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from dlm.modes import ORPHAN
+from dlm.protocol.modes import ORPHAN
 from dlm.table.grants.resource import Effect
 from dlm.table.messages import Kind, Message
 from dlm.table.table import Membership, Table

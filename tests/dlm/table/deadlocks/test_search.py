@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from dlm.modes import (
+from dlm.protocol.modes import (
     CONVDEADLK,
     CR,
     CW,

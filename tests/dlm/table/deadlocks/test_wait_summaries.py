@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from dlm import modes
-from dlm.modes import EX, HEADQUE, NL, PR
+from dlm.protocol import modes
+from dlm.protocol.modes import EX, HEADQUE, NL, PR
 from dlm.table import multilock
 from dlm.table.deadlocks import breaking
 from dlm.table.deadlocks.waits import MANY

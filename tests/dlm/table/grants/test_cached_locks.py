@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 
-from dlm.modes import EX, NL, PR, PW
+from dlm.protocol.modes import EX, NL, PR, PW
+from dlm.table.constants import FENCE_BLOCK
 from dlm.table.messages import key_of
 from dlm.table.names.directory import FenceReserve, Placement
-from dlm.table.protocol import FENCE_BLOCK
 from tests.dlm.bus import LEASE, Bus
 from tests.dlm.scene import A, B, Scene
 

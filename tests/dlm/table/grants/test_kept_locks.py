@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from dlm.modes import EX, NL, PR, VALBLK, VALNOTVALID
-from dlm.table import protocol
+from dlm.protocol.modes import EX, NL, PR, VALBLK, VALNOTVALID
+from dlm.table import constants
 from dlm.table.grants.kept_locks import SEAL
 from dlm.table.grants.lock import NOBODY, Effect, EffectKind, Key, Lock
 from dlm.table.messages import Kind
@@ -177,7 +177,7 @@ def test_keep_on_a_private_name_is_done_after_the_handover_and_the_name_stays_sh
     (contents,) = scene.send(1, Kind.KEEP, A, 1, h, 0, KEEP_MS, TICKET)
     assert isinstance(contents, SendContents)
     assert Effect(EffectKind.KEEP_DONE, (1, 1, h), mode=1) in scene.send(1, Kind.PUBLISH, *contents)
-    for _ in range(2 * protocol.DEMOTE_AFTER):
+    for _ in range(2 * constants.DEMOTE_AFTER):
         scene.send(1, Kind.CONVERT, A, 1, h, EX, 0, None)
     assert scene.table.find(A).placement is Placement.SHARED
 

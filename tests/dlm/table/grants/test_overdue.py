@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from dlm.modes import NL, PR
 from dlm.node.locks.parked_locks import ParkedLocks
+from dlm.protocol.modes import NL, PR
 from tests.dlm.keeping import KEEP_S, LEASE_S
 from tests.dlm.parking import overdue, overdue_lock, parked_lock, until_overdue
 from tests.dlm.raw_sessions import Raw, stable_stage

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from dlm import modes
-from dlm.modes import NAMES, VALNOTVALID
+from dlm.protocol import modes
+from dlm.protocol.modes import NAMES, VALNOTVALID
 from dlm.table.grants.conversions import convert
 from dlm.table.grants.resource import Context, Effect, EffectKind, Lock, Resource
 from dlm.table.invariants import check_resource

@@ -1,7 +1,7 @@
 """Blocks of fencing tokens: small for a name that is hardly used, and equal at all members."""
 
-from dlm.modes import EX, PR
-from dlm.table import protocol
+from dlm.protocol.modes import EX, PR
+from dlm.table import constants
 from dlm.table.names.directory import GROWTH
 from tests.dlm.bus import Bus
 
@@ -27,9 +27,9 @@ def test_a_name_takes_tokens_in_proportion_to_its_use():
     for _ in range(30):
         fences += use(bus, b"R", 10)
         bus.run()
-        assert used(bus) <= 18 * len(fences) + protocol.FIRST_BLOCK
+        assert used(bus) <= 18 * len(fences) + constants.FIRST_BLOCK
     assert fences == sorted(set(fences))
-    assert used(bus) == protocol.FIRST_BLOCK * (1 + GROWTH + GROWTH**2)
+    assert used(bus) == constants.FIRST_BLOCK * (1 + GROWTH + GROWTH**2)
 
 
 def test_ten_hours_of_random_names_fit_into_a_view():

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from dlm.modes import CW, EX, NL, PR
+from dlm.protocol.modes import CW, EX, NL, PR
 from dlm.table.messages import key_of, prefix_of
 from dlm.table.names.history import PLACEMENTS, Past
 from dlm.table.names.history import _holders as holders_of

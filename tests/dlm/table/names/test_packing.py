@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from dlm.modes import CR, EX, NL, PR
 from dlm.node.locks import handles
+from dlm.protocol.modes import CR, EX, NL, PR
 from dlm.table.invariants import check_resource
 from dlm.table.messages import key_of
 from dlm.table.names import packing as folded

@@ -9,8 +9,8 @@ from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
 
 import pytest
 
-from dlm.modes import NL
 from dlm.node.locks import handles
+from dlm.protocol.modes import NL
 from dlm.table.messages import key_of
 from dlm.table.names import packing as folded
 from tests.dlm.bus import Bus, FakeHost, Node

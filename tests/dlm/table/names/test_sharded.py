@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from dlm.modes import NL
+from dlm.protocol.modes import NL
 from dlm.table import invariants, snapshot
 from dlm.table.budget import ITEM_COST
 from dlm.table.names import sharded
@@ -28,7 +28,7 @@ def small(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sharded, "SHARD", SHARD)
     monkeypatch.setattr(sharded, "SPACING", 2)
     monkeypatch.setattr("dlm.table.names.packing.MAX_UNPACKED", PLAIN)
-    monkeypatch.setattr("dlm.table.protocol.VACANT_KEPT", PLAIN)
+    monkeypatch.setattr("dlm.table.constants.VACANT_KEPT", PLAIN)
     monkeypatch.setattr("dlm.table.names.sorted_keys.RUN", PLAIN)
     in_table = "table.state", "table.deadlocks.waits", "table.failures"
     for module in *in_table, "node.locks.handles", "node.locks.orphans":

@@ -12,7 +12,7 @@ from typing import NamedTuple
 from unittest import mock
 
 import dlm
-from dlm.restart_limits import MAX_KEPT_PER_SESSION, keep_ms_for
+from dlm.protocol.restart_limits import MAX_KEPT_PER_SESSION, keep_ms_for
 from tests.lab.lock_bench.compare.checkout import CheckoutCluster, library_of
 from tests.lab.lock_bench.fleet.cpu_limit import cpu_limit
 from tests.lab.lock_bench.fleet.programs import Programs, lock_name

@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
 import vsync
-from dlm.modes import EX, NL, PR
+from dlm.protocol.modes import EX, NL, PR
 from tests.lab.lock_bench.load.crowd import Crowd, Member, request
 from tests.lab.lock_bench.load.watching import LoadRow, Watched, watched
 from tests.lab.lock_bench.lockers import Holder

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 import dlm
-from dlm.restart_limits import MAX_KEPT_PER_SESSION
+from dlm.protocol.restart_limits import MAX_KEPT_PER_SESSION
 from dlm.table.copies.lease import stretched
 from dlm.table.copies.saved_table import SavedTable, table_pieces
 from dlm.table.table import Table

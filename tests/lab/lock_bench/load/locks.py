@@ -10,7 +10,7 @@ from contextlib import ExitStack, closing
 from typing import Any
 
 import dlm
-from dlm.modes import EX
+from dlm.protocol.modes import EX
 from tests.lab.lock_bench.load.watching import LoadRow, Watched, watched
 from tests.lab.lock_bench.lockers import Holder
 from tests.lab.lock_bench.measuring import Bench

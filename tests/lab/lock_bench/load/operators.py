@@ -17,7 +17,7 @@ from importlib.util import find_spec
 from typing import NamedTuple
 
 import dlm
-from dlm.modes import EX, NL
+from dlm.protocol.modes import EX, NL
 from tests.lab.lock_bench.load.crowd import Crowd, request
 from tests.lab.lock_bench.load.watching import WAIT_S, LoadRow, Watched, watched
 from tests.lab.lock_bench.measuring import Bench

@@ -8,7 +8,7 @@ import ssl
 from collections.abc import Callable
 from pathlib import Path
 
-from dlm.modes import PR
+from dlm.protocol.modes import PR
 from tests.lab.lock_bench.load.crowd import request
 from tests.lab.lock_bench.measuring import allow_files
 from vsync.errors import VsyncError

@@ -13,7 +13,7 @@ from contextlib import closing
 from typing import NamedTuple
 
 import dlm
-from dlm.modes import EX
+from dlm.protocol.modes import EX
 from tests.lab.lock_bench.load.locks import SPACE, wait_status
 from tests.lab.lock_bench.load.watching import WAIT_S, LoadRow, Watched, watched
 from tests.lab.lock_bench.lockers import Holder, until

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, NamedTuple
 
-from dlm.modes import EX
+from dlm.protocol.modes import EX
 from tests.lab.lock_bench.simulated.host import LOCAL_US, Host
 from tests.lab.lock_bench.simulated.lab import MS, Lab
 from vsync.core.core import Reply

@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 
 from dlm.errors import DLMError
-from dlm.modes import PARTY
+from dlm.protocol.modes import PARTY
 from dlm.table.messages import LOCK
 from dlm.table.table import Table
 from dlm.types.locks import Mode

@@ -25,7 +25,7 @@ _SHORT: Budgets = {
     "vsync.services.nodes.DISK_PATIENCE_US": 300_000,
 }
 _SHRUNK = ("dlm.table.facts.", "dlm.table.budget.", "dlm.table.copies.backlog.", "dlm.table.names.packing.",
-           "dlm.table.protocol.VACANT", "dlm.table.protocol.DEMOTE", "dlm.table.copies.state_transfer.CHUNK",
+           "dlm.table.constants.VACANT", "dlm.table.constants.DEMOTE", "dlm.table.copies.state_transfer.CHUNK",
            "vsync.store.store.LISTEN")  # fmt: skip
 
 

@@ -21,7 +21,7 @@ from dlm.client.session.core.lock_cache import MODES as CACHED
 from dlm.client.session.core.record import WRITERS
 from dlm.client.session.flows import Flow
 from dlm.client.session.handle import LockHandle
-from dlm.modes import QUECVT_FROM, is_down
+from dlm.protocol.modes import QUECVT_FROM, is_down
 from dlm.types.locks import NO_FLAGS, Flag, Mode
 from tests.lab.locks.programs.beliefs import Belief
 from tests.lab.locks.programs.channels import RemoteChannel

@@ -7,8 +7,8 @@ from random import Random
 from typing import Any
 
 from dlm.client.session.keeping.batches import BATCH
-from dlm.modes import CR, CW, EX, MODES, PR, PW
 from dlm.node.restarts.graceful_stop import MOVING_TOGETHER
+from dlm.protocol.modes import CR, CW, EX, MODES, PR, PW
 
 #: Some seeds do one thing, as independent choices seldom give all that it needs. Here a weak lock is in the way
 #: of a conversion, and a third one waits for its result.

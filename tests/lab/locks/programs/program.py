@@ -12,7 +12,7 @@ from dlm.client.base import ClientBase
 from dlm.client.session.any_handle import AnyHandle
 from dlm.client.session.handle import LockHandle
 from dlm.errors import NotConnected
-from dlm.keep_secrets import SECRET_BYTES
+from dlm.protocol.keep_secrets import SECRET_BYTES
 from tests.lab.locks.programs.beliefs import Belief
 from tests.lab.locks.programs.channels import LocalChannel, RemoteChannel, Seat, SimChannel
 from tests.lab.locks.programs.process import Process

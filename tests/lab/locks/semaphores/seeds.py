@@ -14,7 +14,7 @@ from dataclasses import replace
 from functools import partial
 from random import Random
 
-from dlm.permits import MISMATCH, Size
+from dlm.protocol.permits import MISMATCH, Size
 from tests.lab.locks.facts import plan as facts
 from tests.lab.locks.semaphores.world import Use, World
 from tests.lab.locks.swarm.budgets import shrunk

@@ -13,9 +13,9 @@ from typing import Any
 
 from dlm import errors
 from dlm.client.aio.recipes import AsyncPermit, AsyncSemaphore
-from dlm.modes import PERMIT
 from dlm.node.service import DlmService
-from dlm.permits import MISMATCH, Size
+from dlm.protocol.modes import PERMIT
+from dlm.protocol.permits import MISMATCH, Size
 from dlm.table.grants.permits import ANCHOR
 from dlm.table.table import Table
 from tests.lab.locks.facts import world as facts

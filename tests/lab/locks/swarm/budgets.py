@@ -52,15 +52,15 @@ TINY: dict[str, tuple[Value, ...]] = {
     "dlm.table.names.sharded.SHARD": (1, 4),
     "dlm.table.names.sharded.SPACING": (1, 2),
     "dlm.table.names.sorted_keys.RUN": (4, 8),
-    "dlm.idle_page.SLOTS": (2, 4),
+    "dlm.protocol.idle_page.SLOTS": (2, 4),
     # the same at all members
-    "dlm.table.protocol.VACANT_KEPT": (1, 2),
-    "dlm.table.protocol.DEMOTE_AFTER": (1, 2, 3),
-    "dlm.table.protocol.FENCE_BLOCK": (64, 128),
-    "dlm.table.protocol.FIRST_BLOCK": (1, 4),
-    "dlm.table.protocol.OPERATION_BLOCK": (1,),
+    "dlm.table.constants.VACANT_KEPT": (1, 2),
+    "dlm.table.constants.DEMOTE_AFTER": (1, 2, 3),
+    "dlm.table.constants.FENCE_BLOCK": (64, 128),
+    "dlm.table.constants.FIRST_BLOCK": (1, 4),
+    "dlm.table.constants.OPERATION_BLOCK": (1,),
     "dlm.table.names.directory.GROWTH": (1, 2),
-    "dlm.table.protocol.MARK_EVERY": (4, 16),
+    "dlm.table.constants.MARK_EVERY": (4, 16),
     "dlm.table.checksum.NAMES": (1, 3),
     "dlm.table.names.history.BATCH": (1, 3),
     "dlm.table.deadlocks.check.FEW": (1,),
@@ -108,8 +108,8 @@ TINY: dict[str, tuple[Value, ...]] = {
     "vsync.core.admission.RECENT_US": (1_000,),
     "dlm.client.session.core.window.FIRST_SIZE": (0, 1),
     # shares of users
-    "dlm.table.protocol.MAX_SPACES": (3, 4),
-    "dlm.table.protocol.MAX_PER_USER": (1,),
+    "dlm.table.constants.MAX_SPACES": (3, 4),
+    "dlm.table.constants.MAX_PER_USER": (1,),
     "vsync.types.limits.LOCKS": (Limit("locks", 4, 6),),
     "vsync.types.limits.LOCK_MEMORY": (Limit("bytes of lock memory", 12_000, 20_000),),
     "dlm.node.facts.access.QUOTAS": (dict.fromkeys(QUOTAS, 1),),
@@ -123,9 +123,9 @@ TINY: dict[str, tuple[Value, ...]] = {
     "dlm.client.session.keeping.keeper.IDLE_TICKS": (0, 1),
     "dlm.client.session.keeping.renewal.RESTING_KEEP_LEASES": (1,),
     # warnings before a restart
-    "dlm.restart_limits.MAX_KEPT_PER_NODE": (1,),
-    "dlm.restart_limits.MAX_REMOTE_HOLDERS": (0,),
-    "dlm.restart_limits.RESUMED_PER_S": (1,),
+    "dlm.protocol.restart_limits.MAX_KEPT_PER_NODE": (1,),
+    "dlm.protocol.restart_limits.MAX_REMOTE_HOLDERS": (0,),
+    "dlm.protocol.restart_limits.RESUMED_PER_S": (1,),
     # handshakes
     "vsync.ipc.remote.admission.MAX_PENDING": (2, 4),
     "vsync.ipc.remote.admission.PRIORITY_STEPS": (1,),
@@ -142,21 +142,24 @@ TINY: dict[str, tuple[Value, ...]] = {
     "dlm.table.copies.state_transfer.SLOW_TURN": (1,),
     "dlm.table.copies.state_transfer.LONGEST_STEP": (2,),
     # warnings about the size of the table
-    "dlm.restart_limits.PRIVATE_PER_S": (1,),
-    "dlm.restart_limits.REPLICATED_PER_S": (1,),
-    "dlm.restart_limits.VALUE_BYTES_PER_S": (1,),
+    "dlm.protocol.restart_limits.PRIVATE_PER_S": (1,),
+    "dlm.protocol.restart_limits.REPLICATED_PER_S": (1,),
+    "dlm.protocol.restart_limits.VALUE_BYTES_PER_S": (1,),
     "dlm.node.operators.restart_size.SAMPLE": (2,),
     # sessions that end together
     "dlm.node.locks.closings.FEW": (0, 1),
 }
 
 #: Only for seeds with outages, and seldom, because they excuse losses.
-SMALL_CAPS: Budgets = {"dlm.restart_limits.MAX_OVERDUE": 3, "dlm.restart_limits.MAX_TICKETS_PER_SESSION": 2}
+SMALL_CAPS: Budgets = {
+    "dlm.protocol.restart_limits.MAX_OVERDUE": 3,
+    "dlm.protocol.restart_limits.MAX_TICKETS_PER_SESSION": 2,
+}
 
 #: The client's pauses between attempts to connect, in seconds, the times of a node's client port, and those of
 #: tickets, overdue locks and forgotten handles. The real ones would outlast a simulated keep time.
 SHORT_PAUSES: Budgets = {
-    "dlm.restart_limits.OVERDUE_US": 450_000,
+    "dlm.protocol.restart_limits.OVERDUE_US": 450_000,
     "dlm.client.session.keeping.keeps.TICKET_AFTER_US": 75_000,
     "dlm.client.session.keeping.keeper.TICKET_TICK_US": 37_500,
     "dlm.client.session.core.states.FORGOTTEN_AFTER_US": 300_000,
@@ -171,8 +174,8 @@ SHORT_PAUSES: Budgets = {
 
 #: For seeds with a memory limit: a node may refuse the values of programs, but none of a recipe or a raw client.
 LARGE_VALUES: Budgets = {
-    "dlm.arguments.SMALL_VALUE": 63,
-    "dlm.arguments.PRIVATE_VALUE": 63,
+    "dlm.protocol.arguments.SMALL_VALUE": 63,
+    "dlm.protocol.arguments.PRIVATE_VALUE": 63,
     "tests.lab.locks.programs.calls.STAMP_BYTES": 64,
 }
 

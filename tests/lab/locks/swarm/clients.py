@@ -5,8 +5,8 @@ from __future__ import annotations
 from random import Random
 from typing import TYPE_CHECKING, Any
 
-from dlm.modes import EX
-from dlm.table import protocol
+from dlm.protocol.modes import EX
+from dlm.table import constants
 from dlm.table.messages import key_of, split_key
 from dlm.table.table import Table
 from tests.lab.locks.programs.names import has_recipes_value
@@ -73,7 +73,7 @@ class SwarmClients(RandomClients):
     def _lock(self, client: Client) -> None:
         """Often ask for a name that lacks a deferred change, or that must wait for a former holder."""
         table = self._swarm.lockers[client.node.id].table
-        if len(table.vacant) >= protocol.VACANT_KEPT and self._rng.random() < 0.5:
+        if len(table.vacant) >= constants.VACANT_KEPT and self._rng.random() < 0.5:
             self._try_with_eldest(client, table)
         names = [each.name for each in self._swarm.relied_on() if _dropped(table, each)]
         names += [join_name(*each) for each in self._swarm.withheld() if each[1].isalnum()]

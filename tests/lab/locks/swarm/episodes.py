@@ -12,7 +12,7 @@ from random import Random
 from typing import Any
 
 from dlm.client.aio.held import AsyncHeld
-from dlm.modes import NL
+from dlm.protocol.modes import NL
 from tests.lab.locks.programs.beliefs import Belief
 from tests.lab.locks.programs.incidents import Incidents
 from tests.lab.locks.programs.lasting import Rival

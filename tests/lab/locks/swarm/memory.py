@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from dlm import arguments
 from dlm.node.service import DlmService
+from dlm.protocol import arguments
 from tests.lab.ring.simulator.cluster import SimCluster
 from tests.lab.ring.simulator.host import SimNode
 from tests.lab.ring.simulator.plugin import Plugin

@@ -5,8 +5,8 @@ from __future__ import annotations
 from random import Random
 from typing import Any
 
-from dlm.arguments import FLAGS
 from dlm.node.requests.verbs import VERBS
+from dlm.protocol.arguments import FLAGS
 
 #: What msgpack can carry. No number is a valid lock delay or time-out that would outlast a run.
 _ODD: tuple[Any, ...] = (

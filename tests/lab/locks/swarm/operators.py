@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import TYPE_CHECKING, Any
 
-from dlm.modes import NL
+from dlm.protocol.modes import NL
 from tests.lab.locks.simulated_clients import split_name
 from tests.lab.locks.swarm.odd_requests import draw_request
 from tests.lab.ring.frame_faults import MESSAGE_FRAMES, TYPE_AT

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from random import Random
 
-from dlm import restart_limits
+from dlm.protocol import restart_limits
 from tests.lab.locks.programs.beliefs import Belief
 from tests.lab.locks.programs.channels import RemoteChannel
 from tests.lab.locks.programs.incidents import Incidents

@@ -140,7 +140,7 @@ def _with_young_locks(plan: Plan) -> Plan:
     rng = Random(f"swarm/young/{plan.seed}")
     if not plan.planned or rng.random() >= _YOUNG:
         return plan
-    budgets = {**plan.budgets, "dlm.restart_limits.MAX_TICKETS_PER_NODE": rng.choice([1, 4, 100])}
+    budgets = {**plan.budgets, "dlm.protocol.restart_limits.MAX_TICKETS_PER_NODE": rng.choice([1, 4, 100])}
     return replace(plan, episodes=(*plan.episodes, "restart_after_burst"), budgets=budgets)
 
 
@@ -251,7 +251,7 @@ def draw_outages(seed: int) -> Plan:
     )  # fmt: skip
     space = SpaceOptions(stable=rng.random() < 0.9, lock_delay_ms=rng.choice([*[0] * 5, TOKEN // 1000]))
     caps = {name: value for name, value in SMALL_CAPS.items() if rng.random() < 0.1}
-    budgets = {**plan.budgets, **caps, "dlm.restart_limits.OVERDUE_US": 9 * LEASE}
+    budgets = {**plan.budgets, **caps, "dlm.protocol.restart_limits.OVERDUE_US": 9 * LEASE}
     plan = replace(
         plan, ring=ring, locks=replace(plan.locks, programs=programs, space=space), created=space, spaces=spaces,
         budgets=budgets, owned=len(spaces) > 1, remote=True, opts_in=False, episodes=(),

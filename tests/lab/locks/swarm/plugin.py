@@ -9,9 +9,9 @@ from functools import partial
 from random import Random
 from typing import Any
 
-from dlm import restart_limits
-from dlm.modes import NONE
 from dlm.node.service import DlmService
+from dlm.protocol import restart_limits
+from dlm.protocol.modes import NONE
 from dlm.table.grants.pins import PIN
 from dlm.table.lockspace_options import Options
 from tests.lab.locks.node_failures import sections

@@ -9,7 +9,8 @@ from typing import Any
 import pytest
 
 import dlm
-from dlm import Flag, Mode, idle_page
+from dlm import Flag, Mode
+from dlm.protocol import idle_page
 from tests.dlm.client.fakes import CachingChannel
 from tests.waiting import until
 

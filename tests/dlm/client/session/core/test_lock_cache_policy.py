@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
-from dlm import idle_page
 from dlm.client.session.core.lock_cache import FIRST_FENCES, CachedLocks, Entry, Key
-from dlm.idle_page import SLOTS
-from dlm.modes import EX, MAX_FENCES, PR
+from dlm.protocol import idle_page
+from dlm.protocol.idle_page import SLOTS
+from dlm.protocol.modes import EX, MAX_FENCES, PR
 from vsync.service import SharedMemory
 
 GOOD = (1, 1_000_000_000)

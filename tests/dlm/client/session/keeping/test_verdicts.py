@@ -13,7 +13,7 @@ from dlm.client.session.keeping import keeps
 from dlm.client.session.keeping.keeper import Keeper
 from dlm.client.session.keeping.moves import Moves
 from dlm.client.session.keeping.verdicts import Verdicts
-from dlm.restart_limits import MAX_TICKETS_PER_SESSION, OVERDUE_US
+from dlm.protocol.restart_limits import MAX_TICKETS_PER_SESSION, OVERDUE_US
 from tests.dlm.client.session.keeping.faults import (
     FAULTS,
     LONG_S,

@@ -12,8 +12,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from dlm import restart_limits
-from dlm.modes import NL
+from dlm.protocol import restart_limits
+from dlm.protocol.modes import NL
 from dlm.table.copies.lease import stretched
 from dlm.table.grants.lock import Key, Lock
 from dlm.table.grants.resource import Resource

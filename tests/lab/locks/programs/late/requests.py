@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from dlm.modes import COMPATIBLE, EX, MODES, NL, PW
+from dlm.protocol.modes import COMPATIBLE, EX, MODES, NL, PW
 from tests.lab.locks.programs.plugin import Programs
 from tests.lab.locks.simulated_clients import join_name
 from tests.lab.ring.simulator.cluster import SimCluster

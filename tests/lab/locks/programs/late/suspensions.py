@@ -15,9 +15,9 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from dlm import restart_limits
 from dlm.client.session.core import states
 from dlm.client.session.keeping import keeps
+from dlm.protocol import restart_limits
 from dlm.table.grants.lock import NOBODY
 from dlm.table.messages import key_of
 from tests.lab.locks.programs.beliefs import Belief

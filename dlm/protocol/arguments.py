@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, TypeVar
 
-from dlm.modes import (
+from dlm.protocol.modes import (
     ALTCW,
     ALTPR,
     CACHE,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dlm.arguments import BadArgument
+from dlm.protocol.arguments import BadArgument
 from vsync.helpers.cpython import sha256
 
 __all__ = ["SECRET_BYTES", "checked_secret", "secret_from", "ticket_of"]

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from dlm import idle_page
+from dlm.protocol import idle_page
 from vsync.ipc.shared_memory import POSSIBLE, MappedMemory, sealed_file
 
 pytestmark = pytest.mark.skipif(not POSSIBLE, reason="this machine shares no memory with clients")
@@ -19,7 +19,7 @@ ROUNDS = 300
 #: Uses each lock until it is taken back, at most 200 times. Word 0 counts the beginnings and the ends of uses.
 CLIENT = """
 import os, sys
-from dlm.idle_page import begin_use, end_use
+from dlm.protocol.idle_page import begin_use, end_use
 from vsync.ipc.shared_memory import MappedMemory
 page = MappedMemory(int(sys.argv[1]))
 for serial in map(int, sys.stdin):

@@ -14,6 +14,6 @@ ARRIVAL = struct.Struct(">I?")  #: the number of parties, and whether this is a 
 PASSAGE = struct.Struct(">QI")  #: the generation and the party's number; the seats of all parties follow
 
 #: Refusals after which a party's node asks again: the request is void; it is the last, and needs a confirmation.
-#: The client only gets the refusals of ``dlm.permits``.
+#: The client only gets the refusals of ``dlm.protocol.permits``.
 VIEW_CHANGED, UNCONFIRMED = "view_changed", "unconfirmed"
 PASSED = "passed"  #: the code of a grant that leaves no lock

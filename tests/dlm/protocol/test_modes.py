@@ -1,10 +1,10 @@
-"""The tables of ``dlm.modes``, against independent statements of the same rules."""
+"""The tables of ``dlm.protocol.modes``, against independent statements of the same rules."""
 
 from __future__ import annotations
 
 import pytest
 
-from dlm.modes import (
+from dlm.protocol.modes import (
     COMPATIBLE,
     CONFLICTING,
     CR,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from dlm.demo import Turn, check_turns
+from dlm.cli.demo import Turn, check_turns
 from vsync.cli.demo import ActFailed
 
 

@@ -1,6 +1,6 @@
 """The idle page under all interleavings of a client and its node.
 
-The model runs the real functions of ``dlm.idle_page`` and the real ``MappedMemory.write_then_read``. Its memory is
+The model runs the real functions of ``dlm.protocol.idle_page`` and the real ``MappedMemory.write_then_read``. Its memory is
 that of x86: a write waits in its processor's store buffer for any time, and the acquire of a mutex empties that
 buffer. The weaker order of ARM is not modelled.
 """
@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from dlm import idle_page
+from dlm.protocol import idle_page
 from vsync.ipc import shared_memory
 from vsync.ipc.shared_memory import MappedMemory
 

@@ -1,4 +1,4 @@
-"""The part of ``vsync demo`` about locks, and the program that its clients run (``python -m dlm.demo``).
+"""The part of ``vsync demo`` about locks, and the program that its clients run (``python -m dlm.cli.demo``).
 
 One client at each node takes turns on one lock. The node of the holder is killed. Its client gets ``LockLost``, and
 the next client gets the lock with a higher fencing token. Then the node is restarted, and its client gets a turn
@@ -135,7 +135,7 @@ def _lockers(stage: Stage) -> Iterator[_Story]:
     try:
         for node in stage.cluster.nodes:
             process = subprocess.Popen(
-                [sys.executable, "-P", "-m", "dlm.demo", node.name, node.url],
+                [sys.executable, "-P", "-m", "dlm.cli.demo", node.name, node.url],
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 text=True,
