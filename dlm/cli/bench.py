@@ -5,8 +5,8 @@ from __future__ import annotations
 from contextlib import ExitStack, closing, suppress
 
 import dlm
-from dlm.cli.connection import connection
-from dlm.client.session.replies import connecting
+from dlm.cli.node_requests import connection
+from dlm.client.session.refusals import connecting
 from dlm.table.constants import DEMOTE_AFTER
 from vsync.errors import VsyncError
 from vsync.testing import benchmark

@@ -21,7 +21,7 @@ from dlm.cli.node_names import node_names
 from dlm.cli.output import fresh_option, in_space, json_option, print_json, print_lock
 from dlm.cli.suspended import describe, suspended_locks
 from dlm.client.session import flows
-from dlm.client.session.replies import suggest_demo
+from dlm.client.session.refusals import suggest_demo
 from dlm.errors import NotStored
 from dlm.protocol.arguments import MAX_RECIPE_NAME
 from dlm.recipes import by_name

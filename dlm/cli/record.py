@@ -14,9 +14,9 @@ from typing import IO, Any
 import click
 
 import dlm
-from dlm.cli.connection import connection
 from dlm.cli.history import COLUMNS as EVENT_COLUMNS
 from dlm.cli.history import cells
+from dlm.cli.node_requests import connection
 from dlm.cli.output import print_recorded_locks, print_table
 from dlm.node.inspection.listing import local_row
 from dlm.table.copies.recording import Replay, frame, header, read

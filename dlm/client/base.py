@@ -8,7 +8,7 @@ from typing import Any, Generic, Self
 
 from dlm.client import pickling
 from dlm.client.lock import G, LockAllBase
-from dlm.client.session import replies
+from dlm.client.session import refusals
 from dlm.client.session.deadline import Keep, Timeout
 from dlm.client.session.flows import Claims
 from dlm.client.session.handle import H
@@ -28,7 +28,7 @@ class ClientBase(LockClient[H], Copyable, Generic[H, G]):
     _origin: dict[str, Any] | None = None  #: the arguments that say where it connects, unless the node is embedded
 
     def _note_origin(self, node: object, name: str | None) -> None:
-        with replies.connecting():
+        with refusals.connecting():
             check_client_name(name)
         if node is None or isinstance(node, str | os.PathLike):
             self._origin = {"url": node and os.fspath(node), "name": name, "space": self._space}

@@ -7,8 +7,8 @@ from enum import Enum
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from dlm.client.session import replies
-from dlm.client.session.core.record import Record, Unlock
+from dlm.client.session import refusals
+from dlm.client.session.core.lock_record import Record, Unlock
 from dlm.client.session.core.states import FORKED, GRANTED
 from dlm.client.session.handle import LockHandle
 from dlm.errors import NotConnected
@@ -167,7 +167,7 @@ class CallbackLock(LockHandle):
             return []
         status = status_of(failure)
         if isinstance(failure, RequestFailed):
-            lksb.error = replies.refusal(failure, self.name)
+            lksb.error = refusals.refusal(failure, self.name)
             lksb.flags = Outcome(failure.more.get("flags", 0))
         else:
             lksb.error = NotConnected(str(failure))

@@ -21,12 +21,12 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, TypedDict, Unpack
 
 from dlm.client.client import Client, HasChannel
-from dlm.client.session import replies
+from dlm.client.session import refusals
 from dlm.client.session.any_handle import POLL_S
 from dlm.client.session.callbacks import fitted
 from dlm.client.session.conversion import certain_mode
 from dlm.client.session.core.base_session import SERVICE
-from dlm.client.session.core.record import WRITERS
+from dlm.client.session.core.lock_record import WRITERS
 from dlm.client.session.deadline import GRACE_S, Deadline
 from dlm.client.session.flows import run
 from dlm.client.session.transaction import checked_xid
@@ -104,7 +104,7 @@ class Lockspace:
         shared = self._client.open().session
         self.name: str = shared.space if name is None else name  #: The name of the lockspace.
         try:
-            with replies.refusing():
+            with refusals.refusing():
                 arguments.space({"space": self.name})
             self._session = run(shared.open_space(self.name, create, "wait"))
         except BaseException:
@@ -172,7 +172,7 @@ class Lockspace:
         args, given = self._arguments(mode, flags, timeout, parent, range)
         ast, bast = _fitted(ast, "ast(arg)"), _fitted(bast, "bast(arg, mode)")
         key = name_bytes(name)
-        with replies.refusing(key):
+        with refusals.refusing(key):
             arguments.name({"name": key}, RESNAME_MAXLEN)
             args |= {"name": key, "space": self.name, "xid": checked_xid(xid), "owner": 0}
             arguments.check_lock(args, args["mode"], arguments.flags(args))
@@ -228,7 +228,7 @@ class Lockspace:
             if lock.lost_reason is not None:
                 raise lock._record.error_for(lock.lost_reason)
             old, new = lock.mode, Mode(mode)
-            with replies.refusing(lock.name):
+            with refusals.refusing(lock.name):
                 arguments.check_convert(args, old, new, arguments.flags(args))
             writes = VALUE_DIRECTION[old][new] == WRITES
             args |= self._block(given, writes, value)
@@ -276,7 +276,7 @@ class Lockspace:
         if int(flags) & ~UNLOCK_FLAGS:
             raise InvalidRequest(f"unlock does not accept the flags {int(flags) & ~UNLOCK_FLAGS:#x}", rule="E20")
         args: dict[str, Any] = {"h": lkid, **given.args()}
-        with replies.refusing():
+        with refusals.refusing():
             arguments.check_unlock(arguments.flags(args))
         if given & Flag.CANCEL:
             return self.cancel(lkid)
@@ -516,7 +516,7 @@ class Lockspace:
 
     def _request(self, verb: str, args: dict[str, Any], on_reply: OnReply) -> None:
         """Send a request. The reader thread takes in replies and pushes, so callbacks keep the node's order."""
-        with replies.connecting():
+        with refusals.connecting():
             self._session.channel.request(SERVICE, verb, args, on_reply, quick=False)
 
     def _arguments(
@@ -528,7 +528,7 @@ class Lockspace:
         args: dict[str, Any] = {**given.args(), **Deadline(timeout).args(), "parent": parent, "range": extent}
         if timeout == 0:
             args["noqueue"] = True
-        with replies.refusing():
+        with refusals.refusing():
             args["mode"] = arguments.mode({"mode": int(mode) if isinstance(mode, int) else mode})
         return args, given
 
@@ -557,7 +557,7 @@ class Lockspace:
             self._end(lambda: lock.refused(lksb, failure, old), lock)
 
     def _unlocked(self, lock: CallbackLock, lksb: Lksb, failure: Exception | None = None) -> None:
-        if (refusal := replies.refused_value(failure, lock.name)) and not lksb.done:
+        if (refusal := refusals.refused_value(failure, lock.name)) and not lksb.done:
             lksb.error, lksb.flags = refusal, Outcome.VALNOTVALID
         self._end(lambda: [] if lksb.done else lock.gone(lksb), lock)
 

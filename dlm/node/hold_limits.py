@@ -16,8 +16,8 @@ from dlm.node.locks.request_timeouts import Entry, Timeouts
 from dlm.node.locks.taken_locks import TakenLocks
 from dlm.protocol.modes import IVVALBLK
 from dlm.table.copies.lease import DRIFT, GRANULARITY_US, stretched
-from dlm.table.copies.replica import Replica
 from dlm.table.copies.schedule import Stage
+from dlm.table.copies.table_copy import Replica
 from dlm.table.grants.lock import NOBODY, Lock
 from dlm.table.messages import RESUME, Kind
 from dlm.table.names.history import Held

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterator
 
-from dlm.table import budget
+from dlm.table import turn_budget
 from dlm.table.copies.outbox import Mark, Outbox
 
 WINDOW = 128  #: locks about which one job may have messages under way
@@ -17,7 +17,7 @@ _WAIT = -1  #: yielded in place of a cost
 
 
 class PacedJobs:
-    """Unfinished jobs, which take turns. A job yields the cost of each step (``dlm.table.budget``)."""
+    """Unfinished jobs, which take turns. A job yields the cost of each step (``dlm.table.turn_budget``)."""
 
     def __init__(self, outbox: Outbox) -> None:
         self._outbox = outbox
@@ -31,7 +31,7 @@ class PacedJobs:
 
     def start(self, job: Iterator[int]) -> None:
         """Do a short job at once. Of a long one the rest follows turn by turn."""
-        self._continue(job, budget.TURN_BUDGET)
+        self._continue(job, turn_budget.TURN_BUDGET)
 
     def run(self, left: int) -> int:
         """Continue jobs until ``left`` is spent, and return what is left."""

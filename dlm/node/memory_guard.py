@@ -18,7 +18,7 @@ from collections import Counter
 from dlm.node.locks.handles import Sessions
 from dlm.node.locks.lock_shares import LockShares
 from dlm.protocol.arguments import SMALL_VALUE, BadArgument
-from dlm.table.copies.replica import Replica
+from dlm.table.copies.table_copy import Replica
 from dlm.table.lockspaces import DEFAULT
 from dlm.table.messages import split_key
 from dlm.table.names.packing import contents

@@ -15,11 +15,10 @@ from dlm.node.facts.access import ACCEPT, doubt_text
 from dlm.node.node import LockNode
 from dlm.node.restarts.origin import origin_of
 from dlm.protocol.modes import NL
-from dlm.table import bodies, budget
+from dlm.table import bodies, turn_budget
 from dlm.table.copies.backlog import Delivered, Installed
 from dlm.table.copies.catch_up import MissedMessages
 from dlm.table.copies.forecast import Forecast
-from dlm.table.copies.replica import State
 from dlm.table.copies.saved_goodbyes import goodbyes_in
 from dlm.table.copies.state_transfer import Donor
 from dlm.table.copies.stored_facts import load_names, load_spaces
@@ -31,6 +30,7 @@ from dlm.table.copies.surviving_state import (
     empty_view,
     summaries_of,
 )
+from dlm.table.copies.table_copy import State
 from dlm.table.messages import Message, keys_of
 from dlm.table.table import Table
 from vsync.types.views import NO_RING, View
@@ -197,7 +197,7 @@ class Transitions:
     def _apply_all(self, messages: Sequence[Delivered]) -> Iterator[int]:
         for each in messages:
             self._node.ordered(*each)
-            yield budget.ITEM_COST
+            yield turn_budget.ITEM_COST
 
     def _caught_up(self) -> None:
         node = self._node

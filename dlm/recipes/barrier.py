@@ -12,15 +12,15 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from dlm.client.session.any_handle import add_loss
-from dlm.client.session.blocks import Block
 from dlm.client.session.core.states import DAEMON_GONE
 from dlm.client.session.deadline import Deadline, Timeout, checked_timeout
 from dlm.client.session.flows import Claims, blocking_call, run
 from dlm.client.session.handle import LockHandle
 from dlm.client.session.lock_client import LockClient
-from dlm.client.session.replies import LOST_TEXT, recipe_name
+from dlm.client.session.refusals import LOST_TEXT, recipe_name
 from dlm.client.session.requests import LockRequest
 from dlm.client.session.session import Session
+from dlm.client.session.with_blocks import Block
 from dlm.errors import DLMError, InvalidRequest, LockCancelled, LockLost, LockTimeout, NoQuorum, NotConnected
 from dlm.protocol.passage import GATE, MAGIC, MAX_PARTIES, PASSAGE, SEAT_SIZE, STATE
 from dlm.protocol.permits import FORMER_RECIPE, MISMATCH

@@ -11,14 +11,14 @@ import operator
 from contextlib import suppress
 from typing import Any
 
-from dlm.client.session import replies
-from dlm.client.session.blocks import Block
+from dlm.client.session import refusals
 from dlm.client.session.deadline import FOREVER, GRACE_S, TRY_PATIENCE_S, Deadline, Timeout
 from dlm.client.session.flows import Claims, blocking_call
 from dlm.client.session.handle import LockHandle
 from dlm.client.session.lock_client import LockClient
 from dlm.client.session.requests import LockRequest
 from dlm.client.session.session import Session
+from dlm.client.session.with_blocks import Block
 from dlm.errors import InvalidRequest, LockLost, LockTimeout, NotConnected, NotSupported
 from dlm.recipes import pins
 from dlm.recipes.copying import ProcessBound
@@ -46,7 +46,7 @@ class CounterBase(ProcessBound):
 
     @needs_client("counter(name)")
     def __init__(self, client: LockClient[Any], name: str | bytes, start: int = 0) -> None:
-        self.name: bytes = name_bytes(name) and replies.recipe_name(name)  #: The name of the counter, as bytes.
+        self.name: bytes = name_bytes(name) and refusals.recipe_name(name)  #: The name of the counter, as bytes.
         self.start: int = _whole(start)  #: The value of the counter while it does not exist.
         self._client = client
         self._key = self.name + SUFFIX
@@ -104,7 +104,7 @@ class CounterBase(ProcessBound):
         try:
             result = await pins.naming_disks(self._client, self._client.attempt(step, claims, deadline, self._key))
         except LockTimeout as late:
-            replies.in_recipe_terms(late, self.name, "an addition to the counter")
+            refusals.in_recipe_terms(late, self.name, "an addition to the counter")
             raise
         if isinstance(result, int):
             return result
@@ -133,7 +133,7 @@ class CounterBase(ProcessBound):
         try:
             return await pins.delete(self._client, claims, self._key, timeout, COUNTER, lambda text: int(text or 0))
         except LockTimeout as late:
-            replies.in_recipe_terms(late, self.name, "the deletion of the counter")
+            refusals.in_recipe_terms(late, self.name, "the deletion of the counter")
             raise
 
     async def _add_without_lock(
@@ -154,7 +154,7 @@ class CounterBase(ProcessBound):
                 await pins.sleep(session, pins.FIRST_PAUSE_S)
             elif result["retry"] == "disks":
                 if deadline.over and (trouble := await session.disk_trouble()):
-                    raise replies.disks_too_late(self._key, deadline.timeout, trouble)
+                    raise refusals.disks_too_late(self._key, deadline.timeout, trouble)
                 pause = pause or pins.pauses()
                 await pins.sleep(session, deadline.within(next(pause)) or pins.FIRST_PAUSE_S)
             else:
@@ -188,7 +188,7 @@ class CounterBase(ProcessBound):
             return self._unknown(args["amount"], reply.error, "evicted")
         if code is None and not session.root.counts_ended:
             return self._unknown(args["amount"], reply.error, "daemon_gone")
-        return _USE_LOCK if code == "unknown_verb" else replies.result(reply, self._key)
+        return _USE_LOCK if code == "unknown_verb" else refusals.result(reply, self._key)
 
     async def _lock(self, claims: Claims, session: Session, deadline: Deadline) -> tuple[LockHandle, int]:
         """Lock and pin the counter. Return the lock and the number."""

@@ -21,16 +21,16 @@ from types import MappingProxyType
 from typing import Any, Generic, TypeVar
 
 from dlm.client.session import inspection
-from dlm.client.session.blocks import Block
 from dlm.client.session.deadline import FOREVER, Deadline, Keep, Timeout, checked_keep, checked_max_hold
 from dlm.client.session.flows import Cancellation, Claims, Flow, blocking, blocking_call, run
 from dlm.client.session.handle import LockHandle
 from dlm.client.session.inspection import summary_of
 from dlm.client.session.lock_client import LockClient
 from dlm.client.session.owners.surroundings import server_is_exiting
-from dlm.client.session.replies import in_recipe_terms, recipe_name, with_holders
+from dlm.client.session.refusals import in_recipe_terms, recipe_name, with_holders
 from dlm.client.session.requests import LockRequest
 from dlm.client.session.session import Session
+from dlm.client.session.with_blocks import Block
 from dlm.errors import (
     InvalidRequest,
     LockBusy,

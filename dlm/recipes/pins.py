@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Any, TypeVar
 
-from dlm.client.session import inspection, replies
+from dlm.client.session import inspection, refusals
 from dlm.client.session.deadline import GRACE_S, TRY_PATIENCE_S, Deadline, Timeout, checked_timeout
 from dlm.client.session.flows import Claims, Flow
 from dlm.client.session.handle import LockHandle
@@ -55,7 +55,7 @@ async def confirm(session: Session, limit: Deadline) -> None:
     with suppress(NotSupported):  # a daemon of 0.6.0 stores nothing
         while not (await session.answer(session.request("confirm_facts", {}), b"", limit, True))["confirmed"]:
             if limit.over and (trouble := await session.disk_trouble()):
-                raise replies.not_stored(b"", trouble)
+                raise refusals.not_stored(b"", trouble)
             await sleep(session, next(pause))
 
 
@@ -86,10 +86,10 @@ async def set_pin(held: LockHandle, on: bool, deadline: Deadline, *, only_asks: 
             reply = session.request("pin", {"h": held.serial, "on": on})
             seconds = limit.within(GRACE_S if only_asks else TRY_PATIENCE_S) or GRACE_S
             if await session.driver.wait(reply.done, seconds, reply):
-                is_done = replies.result(reply, held.name)["pinned"] == on
+                is_done = refusals.result(reply, held.name)["pinned"] == on
         if not is_done and (only_asks or limit.over) and (trouble := await session.disk_trouble()):
             if not only_asks:
-                raise replies.disks_too_late(held.name, deadline.timeout, trouble)
+                raise refusals.disks_too_late(held.name, deadline.timeout, trouble)
             is_done = True
         if not is_done:
             await sleep(session, next(pause))
@@ -102,7 +102,7 @@ async def _wait_for_write(
     session, seconds = held._session, for_disks.rest()
     while not await session.driver.wait(ready, limit.rest() if seconds is None else limit.within(seconds), signal):
         if (trouble := await (session.connection.session or session).disk_trouble()) and not ready():
-            raise replies.not_stored(held.name, trouble)
+            raise refusals.not_stored(held.name, trouble)
         if limit.over:
             return
         seconds = GRACE_S
@@ -132,7 +132,7 @@ async def write_and_release(held: LockHandle, timeout: Timeout = None) -> None:
     for_disks = Deadline(timeout).patient()
     if lost is None and (kept := held._record.kept) is not None and kept.has_proof:
         await _wait_for_write(held, lambda: kept.is_released is not None, deadline, for_disks, session.changed)
-        if kept.is_released and not replies.refused_value(kept.freed.error, held.name):
+        if kept.is_released and not refusals.refused_value(kept.freed.error, held.name):
             return
         limit = max(limit - (deadline.timeout or 0), 0)
     rest = Deadline(limit)

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Generic
 from weakref import ref
 
 from dlm.client.session.any_handle import AnyHandle, LossBase
-from dlm.client.session.core.record import Released, Unlock
+from dlm.client.session.core.lock_record import Released, Unlock
 from dlm.client.session.deadline import FOREVER, GRACE_S, Timeout
 from dlm.client.session.flows import Cancellation, Claims, blocking
 from dlm.client.session.handle import H, LockHandle

@@ -12,7 +12,6 @@ from dlm.protocol.modes import NL, NOQUEUE, PARTY
 from dlm.protocol.passage import VIEW_CHANGED
 from dlm.protocol.permits import FORMER_RECIPE
 from dlm.table import bodies, multilock
-from dlm.table.budget import ITEM_COST
 from dlm.table.effects import Effects
 from dlm.table.grants import barriers
 from dlm.table.grants.lock import Effect, EffectKind
@@ -20,6 +19,7 @@ from dlm.table.grants.resource import Resource
 from dlm.table.members import Membership
 from dlm.table.messages import LOCK, Op
 from dlm.table.names.directory import PRIVATE, SHARED
+from dlm.table.turn_budget import ITEM_COST
 
 if TYPE_CHECKING:
     from dlm.table.table import Table

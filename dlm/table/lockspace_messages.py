@@ -6,7 +6,6 @@ from collections.abc import Iterable, Iterator
 from typing import Any
 
 from dlm.table import bodies
-from dlm.table.budget import ITEM_COST, Steps
 from dlm.table.deferred_changes import DeferredChange
 from dlm.table.effects import AskForLocks, Effects, KeptInTheWay, LockspaceEnded, LockspaceReply, TicketsInTheWay
 from dlm.table.lockspace_options import Options
@@ -14,6 +13,7 @@ from dlm.table.lockspaces import Release, Space
 from dlm.table.members import Membership
 from dlm.table.names.directory import DirectoryEntry
 from dlm.table.state import TableState
+from dlm.table.turn_budget import ITEM_COST, Steps
 
 VOID = "void"  #: the code of a reply: the members have changed, so the node has to ask again
 KEPT = "space_kept"  #: the code of a reply: kept locks are in the way

@@ -19,13 +19,13 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from dlm.protocol.modes import NOQUEUE
-from dlm.table.budget import ITEM_COST
 from dlm.table.grants import blocking, cached_locks
 from dlm.table.grants.lock import Effect, EffectKind, Key, Lock, LockEffects, State, Step
 from dlm.table.grants.resource import Resource
 from dlm.table.messages import Kind, Op
 from dlm.table.names.directory import Placement
 from dlm.table.state import TableState
+from dlm.table.turn_budget import ITEM_COST
 
 Part = tuple[Resource, Lock]  #: one member: the locks of its name, and its own lock
 

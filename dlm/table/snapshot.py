@@ -23,7 +23,6 @@ from typing import Any
 import msgpack
 
 from dlm.table import lockspaces
-from dlm.table.budget import ITEM_COST
 from dlm.table.deferred_changes import DeferredChange
 from dlm.table.failures import Failures, affected_names
 from dlm.table.grants.resource import Resource
@@ -32,6 +31,7 @@ from dlm.table.names.directory import DirectoryEntry, Placement
 from dlm.table.names.history import RollingChecksum
 from dlm.table.names.sharded import ShardedDict
 from dlm.table.state import TableState
+from dlm.table.turn_budget import ITEM_COST
 from vsync.types.views import RingId
 
 MODULUS = 1 << 64
@@ -68,7 +68,7 @@ def decode(table: TableState, data: bytes, now: int) -> None:
 
 
 def _cost_of(row: bytes, entry: DirectoryEntry | None = None) -> int:
-    """Return what it costs to write or to read an object of the stream (``dlm.table.budget``)."""
+    """Return what it costs to write or to read an object of the stream (``dlm.table.turn_budget``)."""
     if len(row) < _ITEM_BYTES:
         return ITEM_COST
     value = len(entry.resource.value) if entry is not None and entry.resource is not None else 0
@@ -133,7 +133,7 @@ class StateCopy(DeferredChange):
         self._note_for, self._with_watermarks = note_for, with_watermarks
         self._notes: ShardedDict[bytes, bytes] = ShardedDict()  #: of some of the saved rows
         self.count = self.total = 0  #: of the objects written
-        self.cost = ITEM_COST  #: of the latest piece (``dlm.table.budget``)
+        self.cost = ITEM_COST  #: of the latest piece (``dlm.table.turn_budget``)
         self._table = table
         self._keys = table.keys.walk()
         self._failures = list(table.failures.all)

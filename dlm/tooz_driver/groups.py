@@ -19,7 +19,7 @@ from dlm.client.session.session import Session
 from dlm.errors import LockTimeout
 from dlm.recipes import pins
 from dlm.tooz_driver.backend import Backend
-from dlm.tooz_driver.layout import EXISTS, GROUPS, group_in, group_name
+from dlm.tooz_driver.encoding import EXISTS, GROUPS, group_in, group_name
 from dlm.types.locks import Mode
 from dlm.types.names import name_text
 

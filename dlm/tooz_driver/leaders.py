@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from dlm.client.session.held import Held
 from dlm.tooz_driver.backend import Backend, gone
-from dlm.tooz_driver.layout import leader_name
+from dlm.tooz_driver.encoding import leader_name
 from dlm.types.locks import Mode
 
 

@@ -17,8 +17,8 @@ from dlm.client.session.held import Held
 from dlm.client.session.owners.surroundings import running_generator
 from dlm.errors import LockLost, NotConnected
 from dlm.tooz_driver.backend import Backend, log, translated
+from dlm.tooz_driver.encoding import lock_name
 from dlm.tooz_driver.hub import Hub, at_hub, caller
-from dlm.tooz_driver.layout import lock_name
 from dlm.types.locks import Mode
 from dlm.types.names import name_bytes, name_text
 from vsync.helpers.forked import close_in_child

@@ -16,8 +16,8 @@ from dlm.client.session.deadline import GRACE_S, Deadline
 from dlm.client.session.held import Held
 from dlm.errors import DLMError, LockError, NotConnected
 from dlm.tooz_driver.backend import POLL_S, Backend, gone, log
+from dlm.tooz_driver.encoding import Record, member_name
 from dlm.tooz_driver.groups import Groups
-from dlm.tooz_driver.layout import Record, member_name
 from dlm.types.locks import Flag, LockInfo, Mode
 from dlm.types.names import name_text
 

@@ -6,7 +6,7 @@ from functools import partial
 from typing import Any
 
 from dlm.protocol.modes import EX, PR
-from dlm.table.budget import ITEM_COST, UNLIMITED
+from dlm.table.turn_budget import ITEM_COST, UNLIMITED
 from tests.dlm.bus import LEASE, MS
 from tests.dlm.crowded import Crowded
 

@@ -7,7 +7,7 @@ import pytest
 import dlm
 import vsync
 from dlm import Mode
-from dlm.client.session import replies
+from dlm.client.session import refusals
 from vsync.errors import RequestFailed
 
 CIRCLE = (
@@ -62,7 +62,7 @@ def test_a_deadlock_tells_who_waits_for_whom() -> None:
         {"name": b"y", "space": "default", "node": 2, "session": 9, "pid": 88, "program": "web",
          "mode": None, "asked": "PW"},
     ]  # fmt: skip
-    error = replies.refusal(RequestFailed("deadlock", "a circle", {"cycle": rows}), b"x")
+    error = refusals.refusal(RequestFailed("deadlock", "a circle", {"cycle": rows}), b"x")
     assert isinstance(error, dlm.Deadlock)
     assert error.cycle == CIRCLE
     assert str(error).endswith(
@@ -83,7 +83,7 @@ def test_a_deadlock_tells_who_waits_for_whom() -> None:
     ],
 )
 def test_refusals_have_types_and_rules(code: str, kind: type[dlm.DLMError], rule: str) -> None:
-    error = replies.refusal(RequestFailed(code, "no", {"rule": rule} if rule else {}), b"x", 2.5)
+    error = refusals.refusal(RequestFailed(code, "no", {"rule": rule} if rule else {}), b"x", 2.5)
     assert type(error) is kind
     assert error.rule == rule
     if isinstance(error, dlm.LockTimeout):

@@ -17,7 +17,7 @@ from dlm.protocol.permits import Size
 from dlm.recipes import barrier, counter, election, former_barrier, semaphore, term
 from dlm.recipes.former_semaphore import FormerRecipe
 from dlm.recipes.notifier import Membership
-from dlm.tooz_driver.layout import Record
+from dlm.tooz_driver.encoding import Record
 from tests.fuzz.freezing import frozen
 from tests.fuzz.network_targets import ordered_messages
 from tests.fuzz.target import Target

@@ -21,10 +21,10 @@ from vsync.cluster.keystore.contents import Invited, KeyStore
 from vsync.cluster.keystore.folder import StoredNode
 from vsync.cluster.keystore.invitation import Invitation
 from vsync.cluster.management import certificates, messages
-from vsync.cluster.management.admission import admit, time_text
 from vsync.cluster.management.autopilot import greetings, rules
 from vsync.cluster.management.autopilot.greetings import Former, Founder, Founding, Newcomer, Running, Verdict
 from vsync.cluster.management.autopilot.seeker import Own, Pledge, Seeker
+from vsync.cluster.management.invited_hosts import admit, time_text
 from vsync.cluster.seeds import disk
 from vsync.errors import ConfigError, RequestFailed, StateDirectoryError
 from vsync.ipc.remote.key_changes import certificate_of, self_signed

@@ -26,7 +26,7 @@ from vsync.errors import ConfigError, ProtocolError, RecordingError, SnapshotErr
 from vsync.ipc import server
 from vsync.ipc.channel import Channel
 from vsync.ipc.framing import Decoder, encode
-from vsync.replicas.importing import file as snapshot_file
+from vsync.replicas.importing import snapshot_file
 from vsync.replicas.importing.source import Imported
 from vsync.ring.state_record import StateRecord
 from vsync.runtime import state_directory

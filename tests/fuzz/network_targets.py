@@ -33,9 +33,9 @@ from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.config import TransportConfig
 from vsync.transport.corosync.envelopes import Envelopes
 from vsync.transport.datagrams import pieces
-from vsync.transport.facts import FactExchange, encode_facts
 from vsync.transport.key_change import Fingerprints, Keys, encode_notice
 from vsync.transport.link_monitor import LinkTiming
+from vsync.transport.node_facts import FactExchange, encode_facts
 from vsync.transport.udp_encryption import Decryptor, Encryptor
 from vsync.types.manual_membership import Proposal, Word
 from vsync.types.node_list import ADOPTING, NodeList

@@ -33,8 +33,8 @@ GUIDES = (
     "vsync.transport.key_change.decode_notice", "vsync.transport.udp.UdpTransport._take",
     "vsync.transport.datagrams.pieces",
     "vsync.ipc.socket_channel.welcomed", "vsync.ipc.lease_page", "vsync.client.events", "dlm.protocol.idle_page",
-    "dlm.recipes", "dlm.tooz_driver.layout", "vsync.transport.facts.decode_facts",
-    "vsync.cluster.keystore", "vsync.cluster.management.messages", "vsync.cluster.management.admission",
+    "dlm.recipes", "dlm.tooz_driver.encoding", "vsync.transport.node_facts.decode_facts",
+    "vsync.cluster.keystore", "vsync.cluster.management.messages", "vsync.cluster.management.invited_hosts",
     "vsync.cluster.management.certificates.is_ahead", "vsync.cluster.management.certificates.pin_shown",
     "vsync.cluster.management.certificates.roster_shown",
 )  # fmt: skip

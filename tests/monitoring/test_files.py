@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from dlm.node.requests.wait_reasons import FOR
-from dlm.table.copies.replica import State
+from dlm.table.copies.table_copy import State
 from tests.monitoring.stage import CONFIGS, ROOT, RULES, promtool
 from vsync.monitoring.health import CHECKS
 from vsync.monitoring.metrics import collector, jobs, locks, node

@@ -28,7 +28,7 @@ from vsync.cluster.keystore.backup import read_backup
 from vsync.cluster.keystore.folder import Folder
 from vsync.cluster.keystore.wishes import Wishes
 from vsync.cluster.seeds.disk import Disk
-from vsync.replicas.importing.file import read as read_snapshot
+from vsync.replicas.importing.snapshot_file import read as read_snapshot
 from vsync.replicas.importing.source import Source
 from vsync.ring.state_record import StateRecord
 from vsync.runtime.state_directory import StateDirectory

@@ -17,7 +17,7 @@ import pytest
 
 from dlm.protocol.keep_secrets import ticket_of
 from dlm.recipes.notifier import group_of
-from dlm.tooz_driver import layout
+from dlm.tooz_driver import encoding
 from tests.released.cluster import SIXTH
 from vsync.cluster.keystore.folder import Folder
 from vsync.cluster.management.certificates import invitation_secret, member_secret, pin_of
@@ -57,11 +57,11 @@ DERIVED = {
         lambda: group_of("jobs", "kind", b"n" * 300),
         "dlm:dc4400ca8decd66f32d302fd99a3275b1d373a017936657e0973551adb3be092",
     ),
-    "tooz lock": (lambda: layout.lock_name(b"x"), b"tooz/lock/x"),
-    "long tooz lock": (lambda: layout.lock_name(b"n" * 300)[234:252], b"n#230b077491957fb4"),
-    "tooz group": (lambda: layout.group_name(b"a/b"), b"tooz/group/a%2Fb"),
-    "tooz member": (lambda: layout.member_name(b"a/b", b"m"), b"tooz/member/a%2Fb/m"),
-    "tooz leader": (lambda: layout.leader_name(b"a/b"), b"tooz/leader/a%2Fb"),
+    "tooz lock": (lambda: encoding.lock_name(b"x"), b"tooz/lock/x"),
+    "long tooz lock": (lambda: encoding.lock_name(b"n" * 300)[234:252], b"n#230b077491957fb4"),
+    "tooz group": (lambda: encoding.group_name(b"a/b"), b"tooz/group/a%2Fb"),
+    "tooz member": (lambda: encoding.member_name(b"a/b", b"m"), b"tooz/member/a%2Fb/m"),
+    "tooz leader": (lambda: encoding.leader_name(b"a/b"), b"tooz/leader/a%2Fb"),
 }
 #: The events and reasons that ``dlm history`` shows, by module of ``dlm.table``. The table's checksum covers them,
 #: so a node with another wording counts as diverged, and loses its locks. Reword them only when printing.

@@ -75,7 +75,7 @@ PURE = (
     "vsync.types.views", "vsync.types.limits", "vsync.helpers.shapes", "vsync.types.manual_membership", "vsync.monitoring.health",
     "vsync.types.status", "vsync.helpers.lately", "vsync.transport.quality.loss", "vsync.transport.quality.size_probe",
     "vsync.transport.datagrams.pieces", "vsync.helpers.shared_words",
-    "vsync.ipc.remote.admission", "vsync.types.presets", "vsync.formats",
+    "vsync.ipc.remote.handshakes", "vsync.types.presets", "vsync.formats",
     "dlm.protocol.idle_page", "dlm.protocol.restart_limits", "dlm.protocol.keep_secrets", "vsync.ipc.remote.lease", "vsync.helpers.arguments",
     "dlm.protocol.passage", "dlm.protocol.permits",
     "dlm.protocol.modes", "dlm.types", "dlm.errors", "dlm.protocol.arguments", "dlm.table", "dlm.table.copies", "dlm.node",

@@ -76,7 +76,7 @@ SIZES = {
     "`data`": ["vsync.services.groups.service:DATA_LIMIT", "vsync.services.groups.service:GROUP_DATA_LIMIT/1024"],
     "Unread events": ["vsync.client.inbox:MAX_UNREAD/1048576"],
     "Unread views": ["vsync.client.cluster_views:MAX_UNREAD_VIEWS"],
-    "Replicated write": ["vsync.replicas.driver.calls:MAX_WRITE"],
+    "Replicated write": ["vsync.replicas.driver.steps:MAX_WRITE"],
     "Nodes": ["vsync.cli.demo:MAX_NODES", "vsync.types.node_list:MAX_BYTES/1024"],
     "Links and votes": ["vsync.types.node_list:MAX_LINKS", "vsync.types.node_list:MAX_VOTES"],
     "Seeds": ["vsync.cluster.keystore.wishes:MAX_SEEDS"],

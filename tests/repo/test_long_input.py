@@ -8,7 +8,7 @@ import dlm
 import vsync
 from tests.vsync.running import alone
 from vsync.cli import run
-from vsync.transport.memory import MemoryHub
+from vsync.transport.in_memory import MemoryHub
 
 
 @pytest.fixture

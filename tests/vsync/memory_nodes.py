@@ -5,7 +5,7 @@ from __future__ import annotations
 import vsync
 from tests.timers import timers
 from tests.waiting import until
-from vsync.transport.memory import MemoryHub
+from vsync.transport.in_memory import MemoryHub
 from vsync.types.views import ClusterConfig, Peer
 
 WAIT = 30

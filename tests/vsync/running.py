@@ -11,7 +11,7 @@ from tests.timers import timers
 from tests.vsync.support import ALONE, FakeCore
 from vsync.runtime.loop import Loop
 from vsync.runtime.state_directory import MemoryStorage
-from vsync.transport.memory import MemoryHub
+from vsync.transport.in_memory import MemoryHub
 from vsync.types.views import ClusterConfig, Peer
 
 

@@ -6,8 +6,8 @@ from collections.abc import Callable, Mapping, Sequence
 from types import SimpleNamespace
 from typing import Any
 
-from vsync.core.admission import Admission
 from vsync.core.core import CoreOutput, Push, Reply
+from vsync.core.overload import Admission
 from vsync.core.under_way import UnderWay
 from vsync.ring.outputs import LogEvent, Stopped
 from vsync.service import Credentials, Service

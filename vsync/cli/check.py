@@ -31,7 +31,7 @@ from vsync.monitoring.health.finding import Diagnosis, is_primary
 from vsync.monitoring.health.network import closed_direct_paths
 from vsync.monitoring.health.remedies import with_remedy
 from vsync.monitoring.health.steps import Site, Step, alternatives
-from vsync.replicas.driver.report import survey
+from vsync.replicas.driver.replica_reports import survey
 from vsync.types.status.node import Status
 
 WIDTH = 80

@@ -143,7 +143,7 @@ def groups(url: str | None, as_json: bool) -> int:
 
     For replicated state, the list also shows which replicas have the state and which are lagging.
     """
-    from vsync.replicas.driver.report import survey
+    from vsync.replicas.driver.replica_reports import survey
 
     with _connect(url) as client:
         answer, cluster = client.groups(), client.cluster

@@ -34,7 +34,7 @@ __all__ = [
 # Why: only the stack tells which statement, generator or job is calling. ``inspect.currentframe`` costs a call.
 # If it breaks: importing the client fails. If frames, code objects or reference counts only behave differently:
 #
-# - dlm/client/session/blocks.py and dlm/client/aio/lock.py pair ``__exit__`` with the ``__enter__`` of the same frame. Otherwise
+# - dlm/client/session/with_blocks.py and dlm/client/aio/lock.py pair ``__exit__`` with the ``__enter__`` of the same frame. Otherwise
 #   they release by caller, and a signal handler that raises at the start of ``__exit__`` leaves the lock held. In
 #   dlm/client/session/transaction.py, it leaves the transaction open.
 # - dlm/client/session/owners/surroundings.py and dlm/recipes/lock_object.py find the generator, job or task that owns a

@@ -16,9 +16,9 @@ from vsync.errors import VsyncError
 from vsync.helpers.timeouts import seconds_to_wait
 from vsync.ipc.reply import Signal
 from vsync.replicas.base import BaseReplica, result_of
-from vsync.replicas.driver.calls import Calls
+from vsync.replicas.driver.environment import Event, ProcessRuntime
 from vsync.replicas.driver.flows import Driver
-from vsync.replicas.driver.runtime import Event, ProcessRuntime
+from vsync.replicas.driver.steps import Calls
 from vsync.replicas.importing.source import SnapshotPath
 from vsync.replicas.link import Machine
 

@@ -8,8 +8,8 @@ from typing import Any
 from vsync.errors import Diverged, NotMember
 from vsync.helpers.timeouts import seconds_to_wait
 from vsync.ipc.reply import Reply
-from vsync.replicas.driver.calls import Calls, Options, check_version, plain
 from vsync.replicas.driver.flows import Driver
+from vsync.replicas.driver.steps import Calls, Options, check_version, plain
 from vsync.replicas.importing.source import SnapshotPath
 from vsync.replicas.link import Machine
 

@@ -12,7 +12,7 @@ from vsync.errors import ResultLost
 from vsync.helpers.timeouts import countdown
 from vsync.ipc.reply import run_blocking
 from vsync.replicas.base import BaseReplica, result_of
-from vsync.replicas.driver.calls import MAX_WRITE, Calls, plain
+from vsync.replicas.driver.steps import MAX_WRITE, Calls, plain
 from vsync.replicas.entries import (
     CLEAR,
     MISSING,

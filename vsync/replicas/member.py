@@ -20,7 +20,7 @@ from vsync.replicas.feed import Feed
 from vsync.replicas.importing.source import Source
 from vsync.replicas.link import CONTENDED, NOWHERE, Answer, Asker, Link, Machine, Place, describe
 from vsync.replicas.origin import RESUME, Origin, Step
-from vsync.replicas.outbox import Call, Outbox
+from vsync.replicas.own_calls import Call, Outbox
 from vsync.replicas.upload import Contents, Upload
 from vsync.types.views import RingId, is_member_data
 

@@ -17,9 +17,9 @@ from vsync.errors import VsyncError
 from vsync.helpers.timeouts import countdown, seconds_to_wait
 from vsync.ipc.reply import Signal, run_blocking, wait_until
 from vsync.replicas.base import BaseReplica, result_of
-from vsync.replicas.driver.calls import Calls
+from vsync.replicas.driver.environment import Event, ProcessRuntime
 from vsync.replicas.driver.flows import Driver
-from vsync.replicas.driver.runtime import Event, ProcessRuntime
+from vsync.replicas.driver.steps import Calls
 from vsync.replicas.importing.source import SnapshotPath
 from vsync.replicas.link import Machine
 

@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterable, Mapping
 from typing import Any
 
 from vsync.helpers.text import duration
-from vsync.transport.facts import FRESH_US, KEY_LIST, LEFT, TELL_US, FactExchange, Facts
+from vsync.transport.node_facts import FRESH_US, KEY_LIST, LEFT, TELL_US, FactExchange, Facts
 from vsync.types.status.node import Absent, SaidFacts
 from vsync.types.views import ClusterConfig
 

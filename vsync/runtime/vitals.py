@@ -22,7 +22,7 @@ from vsync.runtime.gauges import Gauges
 from vsync.runtime.next_start import NextStart
 from vsync.runtime.overview import Overview
 from vsync.transport import Transport
-from vsync.transport.facts import KEY_LIST, LEFT, FactExchange, Facts
+from vsync.transport.node_facts import KEY_LIST, LEFT, FactExchange, Facts
 from vsync.transport.redundant import RedundantLinks
 from vsync.types.limits import MemoryUse, notable_percent
 from vsync.types.node_list import NodeList

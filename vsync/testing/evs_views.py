@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass, field
 
-from vsync.testing.events import Crashed, Started, Viewed, node
+from vsync.testing.observations import Crashed, Started, Viewed, node
 from vsync.testing.violation import Violation
 from vsync.types.views import NO_RING, Member, RingId, View
 

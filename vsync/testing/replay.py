@@ -26,8 +26,8 @@ from vsync.quorum import policy as quorum
 from vsync.ring import Deliver, Install, LogEvent
 from vsync.ring import checkpoint as snapshot
 from vsync.ring.outputs import Configuration
-from vsync.testing.events import Delivered, Event, Noted, Started, Viewed
 from vsync.testing.evs_views import ViewRules
+from vsync.testing.observations import Delivered, Event, Noted, Started, Viewed
 from vsync.testing.timeline import timeline
 from vsync.testing.violation import Violation
 from vsync.types.node_list import NodeList

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from vsync.testing.events import Event
+from vsync.testing.observations import Event
 
 
 def timeline(events: Sequence[Event], nodes: int, lines: int) -> list[str]:

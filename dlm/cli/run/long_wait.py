@@ -14,7 +14,7 @@ from functools import partial
 from dlm.cli.node_names import node_names
 from dlm.cli.run.job import say
 from dlm.client.client import Client
-from dlm.client.session import replies
+from dlm.client.session import refusals
 from dlm.client.session.deadline import GRACE_S
 from dlm.types.names import name_text
 from dlm.types.why import Why, Withheld, holders_text
@@ -66,7 +66,7 @@ def _ask(locks: Client, name: bytes, complain: Callable[[str], None]) -> str:
     withheld = why.withheld if why else map(Withheld.from_row, of_node.result or ())
     troubles = [f"{each.text}; {each.remedy}" for each in withheld if each.reason != "stable"]
     if troubles or not of_node.settled:
-        complain(troubles[0] if troubles else replies.SILENT)
+        complain(troubles[0] if troubles else refusals.SILENT)
         answered(None, of_node, of_name)  # further questions would pile up
         return ""
     holders = holders_text(why, node_names(session.channel)) if why and why.waits else ""

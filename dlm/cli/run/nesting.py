@@ -11,7 +11,7 @@ import os
 from collections.abc import Sequence
 
 from dlm.client.client import Client
-from dlm.client.session import replies
+from dlm.client.session import refusals
 from dlm.client.session.deadline import FOREVER, Deadline
 from dlm.client.session.flows import Claims, blocking_call
 from dlm.client.session.held import Held
@@ -56,7 +56,7 @@ async def acquire_inside(
 
         await session.driver.wait(lambda: own.reply.settled or refused(), deadline.rest(), *signals)
         if refused() and not own.reply.settled:
-            replies.result(refused()[0], name, deadline.timeout)
+            refusals.result(refused()[0], name, deadline.timeout)
         for each in behind:
             each.held.abandon()
         return await own.granted(True)

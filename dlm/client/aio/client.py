@@ -23,7 +23,7 @@ from dlm.client.aio.held import AsyncHeld, AsyncHeldAll, OnLost
 from dlm.client.aio.lock import AsyncLock, AsyncLockAll, AsyncReentrantLock
 from dlm.client.aio.recipes import AsyncBarrier, AsyncCounter, AsyncElection, AsyncSemaphore
 from dlm.client.base import ClientBase
-from dlm.client.session import inspection, replies
+from dlm.client.session import inspection, refusals
 from dlm.client.session.connection import Connection, Dropped
 from dlm.client.session.deadline import Keep, Timeout
 from dlm.client.session.flows import async_call
@@ -108,9 +108,9 @@ class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll], ForTasks):
 
         async def channel() -> Channel:
             if url is None or isinstance(url, str | os.PathLike):
-                with replies.connecting(url_of(url)):
+                with refusals.connecting(url_of(url)):
                     return await aio.connect(url, name)
-            with replies.connecting():
+            with refusals.connecting():
                 return await (url.async_channel() if name is None else url.async_channel(name))
 
         connection = LoopConnection(LoopDriver, channel, patience, reconnect, dropped, keep)

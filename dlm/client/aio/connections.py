@@ -16,7 +16,7 @@ from weakref import WeakKeyDictionary
 from dlm.client.aio.loop_end import notify_at_end
 from dlm.client.session.connection import FLUSH_S, Connection
 from dlm.client.session.core.dialer import RETRY_S
-from dlm.client.session.core.record import Record
+from dlm.client.session.core.lock_record import Record
 from dlm.client.session.deadline import Deadline
 from dlm.client.session.flows import Driver
 from dlm.client.session.keeping.keeper import SETTLE_S

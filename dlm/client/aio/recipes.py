@@ -8,8 +8,8 @@ from typing import Self
 
 from dlm.client.aio.held import AsyncHandle, AsyncHeld, AsyncLoss
 from dlm.client.aio.lock import AsyncBlock
-from dlm.client.session.blocks import Entry
 from dlm.client.session.flows import Claims, Flow, async_call
+from dlm.client.session.with_blocks import Entry
 from dlm.errors import LockLost
 from dlm.recipes.barrier import BarrierBase, Passage
 from dlm.recipes.counter import CounterBase

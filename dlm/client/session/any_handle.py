@@ -7,10 +7,10 @@ from collections.abc import Callable, Sequence
 from types import NoneType
 from typing import TYPE_CHECKING, NoReturn, Protocol
 
-from dlm.client.session import replies
+from dlm.client.session import refusals
 from dlm.client.session.callbacks import OnBlocking, OnLost
 from dlm.client.session.core import renewals
-from dlm.client.session.core.record import Record, Released, Unlock
+from dlm.client.session.core.lock_record import Record, Released, Unlock
 from dlm.client.session.core.states import MAX_HOLD, SUSPENDED, ActiveUse, Attention, Event, Interest
 from dlm.client.session.deadline import TRY_PATIENCE_S, Timeout
 from dlm.client.session.flows import Claim, Claims
@@ -418,7 +418,7 @@ class AnyHandle(ABC):
         for reply, writes in unlocks:
             came = await self._session.driver.wait(reply.done, timeout, reply)
             if writes and (not came or reply.error is not None) and lost is None:
-                if came and (refusal := replies.refused_value(reply.error, self._parts[0].name)):
+                if came and (refusal := refusals.refused_value(reply.error, self._parts[0].name)):
                     raise refusal
                 name = name_text(self._parts[0].name)
                 text = f"lock {name!r} is released, but it is not known whether its value block was written"

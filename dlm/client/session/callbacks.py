@@ -19,7 +19,7 @@ from typing import Any, Protocol
 
 from dlm.client.session.core.base_session import BaseSession
 from dlm.client.session.core.dialer import Dialer
-from dlm.client.session.core.record import Record
+from dlm.client.session.core.lock_record import Record
 from dlm.client.session.core.states import DAEMON_GONE, SUSPENDED
 from dlm.client.session.deadline import GRACE_S
 from dlm.client.session.flows import Driver

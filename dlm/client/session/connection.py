@@ -15,10 +15,10 @@ import weakref
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Literal, TypeVar
 
-from dlm.client.session import replies
+from dlm.client.session import refusals
 from dlm.client.session.callbacks import HandleWatch
 from dlm.client.session.core.dialer import Dialer
-from dlm.client.session.core.record import Record
+from dlm.client.session.core.lock_record import Record
 from dlm.client.session.deadline import GRACE_S, Deadline, Keep, Timeout, checked_keep, checked_timeout
 from dlm.client.session.flows import CANCEL_SCOPE, Cancellation, Driver, Flow
 from dlm.client.session.janitor import Note
@@ -86,7 +86,7 @@ class Connection(Dialer[Session]):
     ) -> None:
         if dropped not in ("keep", "release"):
             raise ConfigError(f"dropped must be 'keep' or 'release', not {dropped!r}")
-        with replies.connecting():
+        with refusals.connecting():
             require_gil()
         super().__init__(new_channel, reconnect)
         seconds = checked_timeout(patience)

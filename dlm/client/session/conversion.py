@@ -6,10 +6,10 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 from weakref import ref
 
-from dlm.client.session import replies
+from dlm.client.session import refusals
 from dlm.client.session.core.base_session import STOPPING
 from dlm.client.session.core.kept import Kept, Place
-from dlm.client.session.core.record import WRITERS, Record
+from dlm.client.session.core.lock_record import WRITERS, Record
 from dlm.client.session.deadline import Deadline
 from dlm.errors import DLMError, InvalidRequest, LockBusy, NotConnected
 from dlm.protocol import arguments
@@ -30,7 +30,7 @@ async def convert(
     record, session = held._record, held._session
     session.check_process()
     session.driver.usable()
-    replies.check_friendly(flags)
+    refusals.check_friendly(flags)
     record.require_unreleased("E8")
     if record.hold_until:
         if flags & Flag.PERSISTENT:
@@ -44,7 +44,7 @@ async def convert(
     if flags & Flag.PERSISTENT and not record.keep and not record.converting:
         # Check first, because an invalid conversion must leave the lock kept.
         _checked_write(record.mode, new, value is not None or invalidate)
-        with replies.refusing(record.name):
+        with refusals.refusing(record.name):
             arguments.check_convert(args, record.mode, new, arguments.flags(args))
         if value is not None:
             record.set_value(value)

@@ -13,7 +13,7 @@ from typing import Any, TypeVar
 
 from dlm.client.session.any_handle import POLL_S, AnyHandle
 from dlm.client.session.conversion import convert
-from dlm.client.session.core.record import WRITERS, HoldLimit, Record, Released
+from dlm.client.session.core.lock_record import WRITERS, HoldLimit, Record, Released
 from dlm.client.session.core.states import GRANTED, SUSPENDED, Attention, Event
 from dlm.client.session.deadline import Deadline, Timeout
 from dlm.client.session.session import Session

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import overload
 
 from dlm.client.session.any_handle import AnyHandle
-from dlm.client.session.core.record import Released, Unlock
+from dlm.client.session.core.lock_record import Released, Unlock
 from dlm.client.session.core.states import ENDED, REQUESTED
 from dlm.client.session.deadline import Deadline
 from dlm.client.session.flows import Claims

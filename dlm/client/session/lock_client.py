@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any, Generic, Self, TypeVar, cast
 
-from dlm.client.session import replies
+from dlm.client.session import refusals
 from dlm.client.session.any_handle import AnyHandle
 from dlm.client.session.callbacks import HandleWatch, fitted
 from dlm.client.session.connection import Connection
 from dlm.client.session.core.base_session import STOPPING
 from dlm.client.session.core.dialer import OnState
-from dlm.client.session.core.record import Record
+from dlm.client.session.core.lock_record import Record
 from dlm.client.session.deadline import (
     FOREVER,
     GRACE_S,
@@ -254,7 +254,7 @@ class LockClient(Generic[H]):
                 if not may_wait and not (proven and await self._is_back(deadline)):
                     raise
                 if deadline.timeout and deadline.over:
-                    raise replies.not_back(name, deadline.timeout, error) from error
+                    raise refusals.not_back(name, deadline.timeout, error) from error
             await connection.pause(deadline, patience)
 
     def _timed(self, kind: str, name: bytes, request: Flow[R]) -> Flow[R]:
@@ -346,7 +346,7 @@ class LockClient(Generic[H]):
             return late
         probe = session.within(self._space).probe()
         await session.driver.wait(probe.done, GRACE_S, probe)
-        return replies.explained(late, probe)
+        return refusals.explained(late, probe)
 
     # -- flows of public methods
 
@@ -464,7 +464,7 @@ class LockClient(Generic[H]):
         connection = self.connection
         choice = connection.keep if keep is None else checked_keep(keep)
         if (limit := None if max_hold is None else checked_max_hold(max_hold)) is not None:
-            with replies.refusing(name):
+            with refusals.refusing(name):
                 arguments.max_hold({"max_hold_us": 1, "cache": cache, **flags.args()})
 
         def request(session: Session) -> Flow[H]:
@@ -482,7 +482,7 @@ class LockClient(Generic[H]):
 
         repeat = True
         if flags is not NO_FLAGS:
-            replies.check_friendly(flags)
+            refusals.check_friendly(flags)
             # The end of a session does not withdraw a persistent lock: it may have left an orphan.
             repeat = not flags & (Flag.PERSISTENT | Flag.ORPHAN)
         flow = self.attempt(request, claims, deadline, name, repeat, sent, no_quorum)

@@ -16,7 +16,7 @@ from typing import Any, Generic, Literal, Self, final
 
 from dlm.client.session.core.base_session import MARGIN_S, reply_wait_s
 from dlm.client.session.core.lock_cache import MODES, Key
-from dlm.client.session.core.record import Record
+from dlm.client.session.core.lock_record import Record
 from dlm.client.session.core.states import GRANTED, NEW, REQUESTED
 from dlm.client.session.deadline import CLOCK, Deadline
 from dlm.client.session.flows import Claims, Owner

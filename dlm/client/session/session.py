@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 from dlm.client.session.core import states
 from dlm.client.session.core.base_session import SERVICE, BaseSession
-from dlm.client.session.core.record import Record
+from dlm.client.session.core.lock_record import Record
 from dlm.client.session.core.states import BROKEN, DAEMON_GONE, FORKED, DropStep
 from dlm.client.session.janitor import Note
 from dlm.client.session.keeping import renewal

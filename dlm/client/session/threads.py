@@ -8,11 +8,11 @@ import os
 import threading
 from collections.abc import Callable
 
-from dlm.client.session.blocks import sweep_blocks
 from dlm.client.session.flows import CANCEL_SCOPE, Flow, Owner, run
 from dlm.client.session.janitor import janitor
 from dlm.client.session.owners.contexts import ThreadOwners
 from dlm.client.session.owners.surroundings import spawned_greenlet
+from dlm.client.session.with_blocks import sweep_blocks
 from dlm.errors import ForkedProcess
 from vsync.ipc.reply import Signal, ring, wait_until
 from vsync.ipc.thread_start import start_thread

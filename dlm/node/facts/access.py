@@ -7,7 +7,7 @@ import shlex
 from dlm.node.locks.handles import Handle, Sessions
 from dlm.node.locks.orphan_permissions import administers
 from dlm.protocol.arguments import BadArgument
-from dlm.table.copies.replica import Replica
+from dlm.table.copies.table_copy import Replica
 from dlm.table.grants.pins import Purpose, count_pins, other_owner
 from dlm.table.messages import split_key
 from dlm.types.names import name_text

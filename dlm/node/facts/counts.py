@@ -16,7 +16,7 @@ from dlm.node.locks.handles import Sessions
 from dlm.node.locks.orphan_permissions import administers
 from dlm.node.stop_phase import Stop
 from dlm.table import bodies
-from dlm.table.copies.replica import Replica
+from dlm.table.copies.table_copy import Replica
 from dlm.table.effects import Counted
 from dlm.table.facts.counters import NEEDS_LOCK
 from dlm.table.grants.pins import Purpose

@@ -8,8 +8,8 @@ copies.
 from __future__ import annotations
 
 from dlm.node.locks.replies import Replies
-from dlm.table.copies.replica import Replica
 from dlm.table.copies.schedule import Stage
+from dlm.table.copies.table_copy import Replica
 from dlm.table.facts import Facts
 from vsync.store.copies import Stamp
 

@@ -22,9 +22,9 @@ from typing import Any
 from dlm.node.failures.fence_agent_config import Agent, gist, unfenced_peers
 from dlm.node.locks.replies import Replies
 from dlm.table import bodies
-from dlm.table.copies.replica import Replica
 from dlm.table.copies.schedule import Stage
 from dlm.table.copies.surviving_state import ViewDecision
+from dlm.table.copies.table_copy import Replica
 from dlm.table.failures import EVERYWHERE
 from dlm.table.lockspace_options import FENCING
 from dlm.table.messages import Kind

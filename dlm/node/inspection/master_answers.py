@@ -10,7 +10,7 @@ from typing import cast
 
 from dlm.node.inspection import listing
 from dlm.node.locks.cached_locks import CachedLocks, Uses
-from dlm.table.copies.replica import Replica
+from dlm.table.copies.table_copy import Replica
 from dlm.table.grants.resource import Key, Resource
 from dlm.table.names.directory import DirectoryEntry, Placement
 from vsync.types.status.rows import LockRow, NameRow

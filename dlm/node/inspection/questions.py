@@ -27,8 +27,8 @@ from dlm.node.lockspaces.access import LockspaceAccess
 from dlm.protocol.arguments import BadArgument
 from dlm.table import bodies
 from dlm.table.copies.outbox import Mark
-from dlm.table.copies.replica import Replica, State
 from dlm.table.copies.schedule import Stage
+from dlm.table.copies.table_copy import Replica, State
 from dlm.table.messages import Kind, Message, deflated, encode
 from dlm.table.names.directory import Placement
 from vsync.errors import Backpressure

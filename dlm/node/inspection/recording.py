@@ -18,13 +18,13 @@ from typing import Any
 
 from dlm.node.locks.handles import Sessions
 from dlm.table import constants
-from dlm.table.budget import ITEM_COST, BackgroundJobs
 from dlm.table.copies.recording import message_row, word_row
-from dlm.table.copies.replica import Replica
 from dlm.table.copies.surviving_state import HeldMessage, all_upgraded, summaries_of
+from dlm.table.copies.table_copy import Replica
 from dlm.table.messages import Message
 from dlm.table.snapshot import StateCopy
 from dlm.table.table import Table
+from dlm.table.turn_budget import ITEM_COST, BackgroundJobs
 from vsync.types.views import Member, View
 
 PIECE = 256 * 1024  #: bytes of snapshot in one answer

@@ -14,7 +14,7 @@ from typing import cast
 from dlm.node.inspection.recipes import holders_of, recipe_at
 from dlm.node.locks.private_names import PrivateNames
 from dlm.protocol.modes import COMPATIBLE, NAMES, NONE
-from dlm.table.copies.replica import Replica
+from dlm.table.copies.table_copy import Replica
 from dlm.table.grants.lock import Lock, State
 from dlm.table.grants.pins import PIN
 from dlm.table.grants.resource import Resource

@@ -21,10 +21,10 @@ from dlm.node.locks.private_names import PrivateNames
 from dlm.node.locks.replies import Replies
 from dlm.protocol import idle_page
 from dlm.protocol.modes import COMPATIBLE, EX, NL, NONE, fences_of
-from dlm.table.budget import ITEM_COST
-from dlm.table.copies.replica import Replica
 from dlm.table.copies.schedule import Stage
+from dlm.table.copies.table_copy import Replica
 from dlm.table.grants.lock import Key
+from dlm.table.turn_budget import ITEM_COST
 from vsync.service import SharedMemory
 
 CACHED_FOR_US = 10_000_000  #: after its request

@@ -14,12 +14,12 @@ from dlm.node.locks.handles import Handle, Handles, Session, Sessions
 from dlm.node.locks.orphans import Orphan
 from dlm.node.locks.private_names import PrivateNames
 from dlm.node.locks.replies import Replies
-from dlm.table import bodies, budget
-from dlm.table.budget import ITEM_COST
+from dlm.table import bodies, turn_budget
 from dlm.table.copies.outbox import Mark
-from dlm.table.copies.replica import Replica
+from dlm.table.copies.table_copy import Replica
 from dlm.table.lockspaces import Space
 from dlm.table.messages import Kind
+from dlm.table.turn_budget import ITEM_COST
 from vsync.service import Credentials
 from vsync.types.views import RingId
 
@@ -168,7 +168,7 @@ class Closings:
             if len(closing.unsent) >= END_BATCH:
                 yield from self._send_in_turn(closing)
                 if len(self._open) > 1:
-                    yield budget.TURN_BUDGET  # so that those who wait for the window come before its next END
+                    yield turn_budget.TURN_BUDGET  # so that those who wait for the window come before its next END
             yield ITEM_COST
         yield from self._send_in_turn(closing)
 

@@ -18,7 +18,7 @@ from dlm.node.locks.deferred_replies import (
 )
 from dlm.node.locks.handles import BY_NODE, Handle, Sessions
 from dlm.protocol.arguments import BadArgument
-from dlm.table.copies.replica import Replica
+from dlm.table.copies.table_copy import Replica
 from vsync.types.views import RingId
 
 UNCONFIRMED = "this node dropped out of the cluster before it could reply, so the result is unknown"

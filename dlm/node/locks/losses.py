@@ -20,8 +20,8 @@ from itertools import islice
 from dlm.node.locks.handles import Handle, Session, Sessions
 from dlm.protocol.modes import NONE
 from dlm.protocol.restart_limits import OVERDUE_US
-from dlm.table.copies.replica import Replica
 from dlm.table.copies.schedule import Stage
+from dlm.table.copies.table_copy import Replica
 from dlm.table.effects import Expired
 from dlm.table.messages import split_key
 from dlm.types.names import name_text

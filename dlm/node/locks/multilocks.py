@@ -10,7 +10,7 @@ from dlm.node.locks.replies import Replies
 from dlm.protocol.arguments import split_by_size
 from dlm.protocol.modes import FORCEUNLOCK, IVVALBLK, PW
 from dlm.table import bodies
-from dlm.table.copies.replica import Replica
+from dlm.table.copies.table_copy import Replica
 from dlm.table.deadlocks.breaking import enter_multilock
 from dlm.table.effects import Effects
 from dlm.table.grants.lock import Lock

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 from dlm.node.locks.handles import Handle, Sessions
 from dlm.node.locks.orphans import Orphan
-from dlm.table.copies.replica import Replica
+from dlm.table.copies.table_copy import Replica
 from dlm.table.messages import Kind, split_key
 from vsync.service import Credentials
 from vsync.types.limits import user_of

@@ -19,16 +19,16 @@ from typing import NamedTuple
 from dlm.node.jobs import WINDOW, PacedJobs
 from dlm.protocol.modes import EX, PERMIT
 from dlm.protocol.restart_limits import MAX_OVERDUE, OVERDUE_US
-from dlm.table.budget import ITEM_COST
 from dlm.table.copies.lease import stretched
-from dlm.table.copies.replica import Replica
 from dlm.table.copies.schedule import Stage
+from dlm.table.copies.table_copy import Replica
 from dlm.table.deadlocks.waits import WaitIndex
 from dlm.table.grants.kept_locks import SEALED
 from dlm.table.grants.lock import NOBODY, Lock
 from dlm.table.grants.permits import anchored_gate
 from dlm.table.grants.resource import Resource
 from dlm.table.messages import Kind
+from dlm.table.turn_budget import ITEM_COST
 
 AT_ONCE = 128  #: locks that are looked at in one turn
 #: The most EXPIRE messages ahead of one request. That suffices for the gate of the largest semaphore. If there are

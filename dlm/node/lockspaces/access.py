@@ -32,10 +32,9 @@ from dlm.node.lockspaces.revocation import Revocation
 from dlm.node.stop_phase import Stop
 from dlm.protocol import arguments
 from dlm.table import bodies
-from dlm.table.budget import ITEM_COST
-from dlm.table.copies.replica import Replica
 from dlm.table.copies.schedule import Stage
 from dlm.table.copies.stored_facts import FACTS_ASIDE
+from dlm.table.copies.table_copy import Replica
 from dlm.table.effects import (
     AskForLocks,
     KeptInTheWay,
@@ -48,6 +47,7 @@ from dlm.table.lockspace_messages import KEPT, TICKETS, VOID
 from dlm.table.lockspace_options import PLAIN, Changes, Configured, Options
 from dlm.table.lockspaces import CREATE, DEFAULT, EXCLUSIVE, FORCE_OTHERS, OPEN, Space
 from dlm.table.messages import Kind
+from dlm.table.turn_budget import ITEM_COST
 from vsync.store.copies import all_store
 from vsync.types.views import RingId, View
 

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from dlm.node.jobs import PacedJobs
 from dlm.node.locks.parked_locks import ParkedLocks
 from dlm.node.lockspaces.access import TICKETS_PATIENCE_US, LockspaceAccess
-from dlm.table.copies.replica import Replica
+from dlm.table.copies.table_copy import Replica
 from dlm.table.effects import LockspaceEvent, LockspaceReply
 from dlm.table.lockspace_messages import TICKETS, VOID
 from dlm.table.lockspace_options import PLAIN, Configured, Options, given

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dlm.node.locks.operations import NO_TABLE
 from dlm.protocol import arguments
-from dlm.table.copies.replica import Replica
+from dlm.table.copies.table_copy import Replica
 
 _WORDS = {
     "no_space": "there is no lockspace {!r}: create it with dlm.Client(space=...) or `dlm space create`",

@@ -11,10 +11,10 @@ from dlm.node.locks.replies import Replies
 from dlm.node.locks.taken_locks import TakenLocks
 from dlm.node.lockspaces.refusals import refuse
 from dlm.protocol.modes import FORCEUNLOCK, IVVALBLK, NONE
-from dlm.table.budget import ITEM_COST
-from dlm.table.copies.replica import Replica
+from dlm.table.copies.table_copy import Replica
 from dlm.table.lockspaces import Space
 from dlm.table.messages import Kind
+from dlm.table.turn_budget import ITEM_COST
 
 
 class Revocation:

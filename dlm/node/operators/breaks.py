@@ -30,7 +30,7 @@ from dlm.node.locks.taken_locks import TakenLocks
 from dlm.protocol.arguments import BadArgument
 from dlm.protocol.modes import NL, NONE
 from dlm.table import bodies
-from dlm.table.copies.replica import Replica, State
+from dlm.table.copies.table_copy import Replica, State
 from dlm.table.grants.lock import NOBODY, Key, Lock
 from dlm.table.messages import Kind, Message, split_key
 from dlm.table.names.directory import Placement

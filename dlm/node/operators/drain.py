@@ -21,9 +21,9 @@ from dlm.node.operators.restart_size import restart_warnings
 from dlm.node.stop_phase import BY_STOP, Stop
 from dlm.protocol import arguments
 from dlm.protocol.modes import NAMES, NL, NONE, ORPHAN
-from dlm.table.budget import ITEM_COST
-from dlm.table.copies.replica import Replica
+from dlm.table.copies.table_copy import Replica
 from dlm.table.messages import LOCK, split_key
+from dlm.table.turn_budget import ITEM_COST
 from dlm.types.names import name_text
 from vsync.quorum.policy import evaluate_without
 from vsync.types.status.locks import Draining

@@ -12,9 +12,9 @@ from dlm.node.locks.operations import Operations
 from dlm.node.locks.orphan_permissions import may_drop
 from dlm.node.locks.taken_locks import TakenLocks
 from dlm.protocol.modes import NONE
-from dlm.table.budget import ITEM_COST
-from dlm.table.copies.replica import Replica
+from dlm.table.copies.table_copy import Replica
 from dlm.table.names.sharded import walk
+from dlm.table.turn_budget import ITEM_COST
 
 OTHERS = (
     "the persistent locks of process {} belong to another user: only that user, the lockspace's owner, "

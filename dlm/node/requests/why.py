@@ -1,6 +1,6 @@
 """Why a name is not free: which requests wait, what blocks them, and what those blockers wait for in turn.
 
-The search follows the same edges as the search for deadlocks (``dlm.table.deadlocks.search.blockers``). Each
+The search follows the same edges as the search for deadlocks (``dlm.table.deadlocks.cycles.blockers``). Each
 waiting lock is explained once, so a cycle, which the next event would break, ends where it began. The contents of
 names that are private to another node are unknown here, and are not followed. Nor is a wait in a lockspace that the
 client may not open.
@@ -23,7 +23,7 @@ from dlm.node.node import LockNode
 from dlm.node.requests import wait_reasons as waiting
 from dlm.protocol.modes import NAMES, NONE, PERMIT
 from dlm.protocol.permits import CALLER
-from dlm.table.deadlocks.search import blockers
+from dlm.table.deadlocks.cycles import blockers
 from dlm.table.grants.lock import Key, Lock, State
 from dlm.table.grants.overdue import without_overdue
 from dlm.table.grants.permits import ANCHOR

@@ -17,8 +17,8 @@ from dlm.node.restarts.graceful_stop import GracefulStop
 from dlm.node.restarts.pause import Pause
 from dlm.node.stop_phase import Stop
 from dlm.table import bodies
-from dlm.table.copies.replica import Replica
 from dlm.table.copies.surviving_state import decide_view, summaries_of
+from dlm.table.copies.table_copy import Replica
 from dlm.table.messages import Kind, Message, encode
 from vsync.errors import Backpressure
 from vsync.quorum.policy import evaluate_without

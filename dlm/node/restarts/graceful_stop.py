@@ -22,7 +22,7 @@ from collections.abc import Iterable
 from dlm.node.jobs import WINDOW
 from dlm.node.locks.handles import Sessions
 from dlm.node.locks.replies import Replies
-from dlm.table.copies.replica import Replica, State
+from dlm.table.copies.table_copy import Replica, State
 
 MOVING_TOGETHER = 8  #: How many remote clients look for another node simultaneously.
 #: As a share of the lease. A running node has inputs more often, so a longer gap is a stall of the node itself.

@@ -11,7 +11,7 @@ from dlm.node.locks.handles import Session, Sessions
 from dlm.node.locks.kept_locks import KeptLocks
 from dlm.node.locks.replies import Replies
 from dlm.protocol.modes import NONE
-from dlm.table.copies.replica import Replica
+from dlm.table.copies.table_copy import Replica
 
 #: As a share of the lease. A lock that looks kept may not be: its client has yet to read the reply to KEEP, or it
 #: has given up the keep time before telling the node (M11). Those messages must have time to arrive.

@@ -8,8 +8,8 @@ import msgpack
 
 from dlm.node.locks.handles import Sessions
 from dlm.table import bodies
-from dlm.table.copies.replica import Replica, State
 from dlm.table.copies.saved_table import SavedTable, table_pieces
+from dlm.table.copies.table_copy import Replica, State
 from dlm.table.messages import BATCHABLE_STARTS, Kind, Message, decode
 from dlm.table.table import Table
 from vsync.service import Undelivered

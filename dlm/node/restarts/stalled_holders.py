@@ -19,8 +19,8 @@ from dlm.node.lockspaces.access import LockspaceAccess
 from dlm.protocol.arguments import BadArgument
 from dlm.protocol.keep_secrets import secret_from, ticket_of
 from dlm.protocol.modes import NONE
-from dlm.table.copies.replica import Replica
 from dlm.table.copies.schedule import Stage
+from dlm.table.copies.table_copy import Replica
 
 #: As a share of the lease. A running client asks for its lease, and keeps a new lock, in less time than this.
 STALL = 3 / 8

@@ -12,9 +12,9 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
-from dlm.table.budget import ITEM_COST, UNLIMITED
 from dlm.table.copies.surviving_state import HeldMessage
 from dlm.table.messages import Message
+from dlm.table.turn_budget import ITEM_COST, UNLIMITED
 from vsync.types.views import Member, RingId, View
 
 PORTION = 256 * ITEM_COST  #: more than a background job gets, because clients wait for it

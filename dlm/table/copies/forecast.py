@@ -11,9 +11,9 @@ from copy import copy
 from dataclasses import dataclass, field, replace
 
 from dlm.table.copies.backlog import Delivered, Installed
-from dlm.table.copies.replica import Replica
 from dlm.table.copies.saved_table import saved_summaries
 from dlm.table.copies.surviving_state import HeldMessage, decide_view, ended_members
+from dlm.table.copies.table_copy import Replica
 from dlm.table.members import Membership
 from dlm.table.messages import Kind, Message
 from vsync.types.views import NO_RING, Member, RingId, View

@@ -11,11 +11,11 @@ from typing import Any
 
 from dlm.table import constants, snapshot
 from dlm.table.bodies import RefillSome
-from dlm.table.budget import Start
 from dlm.table.effects import Effects
 from dlm.table.messages import Kind, Message
 from dlm.table.names.directory import DirectoryEntry
 from dlm.table.table import Table
+from dlm.table.turn_budget import Start
 from vsync.types.views import Member, RingId
 
 OLDEST = 3  #: of the file. Its views do not say which members know the present rules, as none does

@@ -7,7 +7,7 @@ When the table is complete it applies them, a few at a time; new ones go to the 
 but their position in the order does not matter.
 
 The joiner's kept locks expire meanwhile, so both nodes work as fast as their CPUs allow. But the token waits while
-a node works, and with it all members. So both do only a short step in each turn (``dlm.table.budget``). Reading
+a node works, and with it all members. So both do only a short step in each turn (``dlm.table.turn_budget``). Reading
 costs more than writing, so the joiner keeps the chunks until it gets to them. A donor whose turns are long with
 its clients' work makes its steps longer in proportion, or the transfer would starve.
 
@@ -21,18 +21,18 @@ from collections.abc import Iterator
 from heapq import heappush
 from typing import Any
 
-from dlm.table import bodies, budget
-from dlm.table.budget import ITEM_COST
+from dlm.table import bodies, turn_budget
 from dlm.table.copies.catch_up import ReplayLog
 from dlm.table.copies.lease import stretched
 from dlm.table.messages import Kind, Message, encode
 from dlm.table.snapshot import Damage, NoteFor, StateCopy, StateReader
 from dlm.table.table import Table
+from dlm.table.turn_budget import ITEM_COST
 from vsync.helpers.shapes import fits
 from vsync.types.views import Member, RingId
 
 CHUNK_SIZE = 16 * 1024  #: bytes in one message, about
-STEP = 128 * ITEM_COST  #: units (``dlm.table.budget``) that the donor writes in one turn
+STEP = 128 * ITEM_COST  #: units (``dlm.table.turn_budget``) that the donor writes in one turn
 STEP_US = 200  #: from the start of one step to the next. A step takes longer, so this only ends the turn
 SLOW_TURN = 15  #: A step grows by ``STEP`` for each such multiple of ``STEP_US`` since the previous one ..
 LONGEST_STEP = 16  #: .. up to this multiple of ``STEP``
@@ -168,7 +168,7 @@ class Joiner:
         self.table.now = self._now = now
         if self._unread:
             reading = min(units, READ)
-            left, done = budget.run_for(self._reader.read(), reading)
+            left, done = turn_budget.run_for(self._reader.read(), reading)
             units -= reading - left
             self._unread = not done
             if done and self._all and not self.whole:
@@ -178,7 +178,7 @@ class Joiner:
         if not self._replaying:
             self._replaying = True
             kept.begin(self.table.applied)
-        return budget.run_for(self._applying(kept), units)
+        return turn_budget.run_for(self._applying(kept), units)
 
     def _note_times(self, name: bytes, times_left: Any) -> None:
         """The donor has measured them before this moment, so no deadline is earlier than its own."""

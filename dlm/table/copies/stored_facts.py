@@ -10,7 +10,6 @@ from collections.abc import Iterator, Mapping
 
 import msgpack
 
-from dlm.table.budget import ITEM_COST
 from dlm.table.facts import DOUBT
 from dlm.table.grants.pins import set_pin
 from dlm.table.grants.resource import Resource
@@ -19,6 +18,7 @@ from dlm.table.lockspaces import Space
 from dlm.table.messages import TAG
 from dlm.table.names.directory import SHARED
 from dlm.table.table import Table
+from dlm.table.turn_budget import ITEM_COST
 
 STORE = "facts"  #: the name of the store, and of its file
 FACTS_ASIDE = 0x1700 | TAG  #: In the commit token: what this member has stored. It also knows the message COUNT.

@@ -14,7 +14,6 @@ from functools import lru_cache
 
 import msgpack
 
-from dlm.table.budget import ITEM_COST, Start
 from dlm.table.copies.provisional import may_yield, newest_table_view
 from dlm.table.copies.saved_goodbyes import goodbyes_in
 from dlm.table.copies.saved_table import newest_saved
@@ -23,6 +22,7 @@ from dlm.table.grants.permits import restore_anchors
 from dlm.table.lockspace_options import PLAIN, Options
 from dlm.table.messages import TAG, Message
 from dlm.table.table import Effects, Membership, Table
+from dlm.table.turn_budget import ITEM_COST, Start
 from vsync.helpers.shapes import PAIR, unpacked
 from vsync.quorum.manual import is_guest, was_guest
 from vsync.quorum.policy import PolicyFlags, newest_primary

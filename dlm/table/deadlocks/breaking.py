@@ -5,7 +5,7 @@ others wait. The resources report both (``WaitIndex.queue``, ``WaitIndex.holds_o
 the search begins at the owners of these locks (``break_cycles``). Older cycles were broken when they arose. Most
 of these owners cannot be part of a cycle, and for them nothing is searched (``WaitIndex.may_be_in_cycle``).
 For the others ``dlm.table.deadlocks.check`` says whether there is a cycle at all.
-``dlm.table.deadlocks.search`` has the edges and the search.
+``dlm.table.deadlocks.cycles`` has the edges and the search.
 
 All follows from the replicated table. Every member finds the same cycle at the same position and refuses the same
 request, without a message or a timer.
@@ -15,15 +15,15 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-from dlm.table.budget import ITEM_COST, Steps, result_of
 from dlm.table.deadlocks.check import closed_a_cycle
-from dlm.table.deadlocks.search import Queued, cycle_through, find_cycle
+from dlm.table.deadlocks.cycles import Queued, cycle_through, find_cycle
 from dlm.table.deadlocks.waits import MANY
 from dlm.table.grants import cached_locks
 from dlm.table.grants.lock import Key, Lock, LockEffects, State, Step
 from dlm.table.grants.resource import Resource
 from dlm.table.multilock import Part, enter, refuse_request
 from dlm.table.state import TableState
+from dlm.table.turn_budget import ITEM_COST, Steps, result_of
 
 
 def break_cycles(table: TableState, out: LockEffects) -> Iterator[int]:

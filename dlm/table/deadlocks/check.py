@@ -3,7 +3,7 @@
 The graph had no cycle before the event. Each new edge touches a new request, or leads to an owner in
 ``WaitIndex.awaited``. So the check begins there. It passes an owner with many requests by its summary.
 
-The check says only yes or no. The full search (``dlm.table.deadlocks.search``) chooses the cycle and the victim,
+The check says only yes or no. The full search (``dlm.table.deadlocks.cycles``) chooses the cycle and the victim,
 which must be the same in all releases.
 """
 
@@ -12,13 +12,13 @@ from __future__ import annotations
 from collections.abc import Collection, Container, Iterable, Iterator
 
 from dlm.protocol.modes import COMPATIBLE
-from dlm.table.budget import Steps
-from dlm.table.deadlocks.search import Graph, Holders, Node
+from dlm.table.deadlocks.cycles import Graph, Holders, Node
 from dlm.table.deadlocks.wait_summaries import Summary, Targets
 from dlm.table.deadlocks.waits import MANY, WaitIndex
 from dlm.table.grants.lock import Key, Lock, State
 from dlm.table.grants.resource import Resource
 from dlm.table.multilock import keys_of
+from dlm.table.turn_budget import Steps
 
 FEW = 16  #: an owner with more waiting requests gets a summary
 NEAR = 32  #: how far the check looks around one request for a shorter way

@@ -19,7 +19,6 @@ from typing import TYPE_CHECKING, Any
 from dlm.protocol.modes import EX, NL, NOQUEUE, PERMIT, VALBLK
 from dlm.protocol.permits import FORMER_RECIPE, MISMATCH, Size, permit_name
 from dlm.table import bodies, multilock
-from dlm.table.budget import ITEM_COST
 from dlm.table.effects import Effects, PermitChosen
 from dlm.table.grants.lock import NOBODY, Effect, EffectKind, Lock, State
 from dlm.table.grants.lock_counts import UNITS
@@ -27,6 +26,7 @@ from dlm.table.grants.pins import PIN
 from dlm.table.grants.resource import Resource
 from dlm.table.members import Membership
 from dlm.table.names.directory import HANDOVER, PRIVATE, SHARED
+from dlm.table.turn_budget import ITEM_COST
 from vsync.types.status.recipes import ANCHOR_SESSION, gate_of
 
 if TYPE_CHECKING:

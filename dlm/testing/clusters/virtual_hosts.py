@@ -13,7 +13,7 @@ from vsync.core.core import Core
 from vsync.helpers.text import one_line
 from vsync.ring.outputs import LogEvent
 from vsync.runtime.loop.event_levels import DEBUG, EventLevels
-from vsync.testing.events import Noted
+from vsync.testing.observations import Noted
 from vsync.testing.scheduler import Scheduler
 from vsync.testing.virtual_node import VirtualNode
 from vsync.types.views import ClusterConfig

@@ -5,7 +5,7 @@ from statistics import mean
 
 import pytest
 
-from dlm.table.copies.replica import NUMBERS_LIMIT
+from dlm.table.copies.table_copy import NUMBERS_LIMIT
 from tests.lab.lock_bench.simulated import fences, loss, round_trips, views
 from tests.lab.lock_bench.simulated.command import simulated
 from tests.lab.lock_bench.simulated.lab import MS, Lab, S

@@ -8,7 +8,7 @@ from dlm.plugin import service
 from tests.timers import timers
 from tests.vsync.support import ALONE
 from tests.waiting import until
-from vsync.transport.memory import MemoryHub
+from vsync.transport.in_memory import MemoryHub
 
 
 def skip_first_grace_period(*nodes):

@@ -8,7 +8,7 @@ import dlm
 import vsync
 from tests.dlm.client.embedded import skip_first_grace_period
 from tests.dlm.client.three import PEERS
-from vsync.transport.memory import MemoryHub
+from vsync.transport.in_memory import MemoryHub
 
 pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing]
 

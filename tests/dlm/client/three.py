@@ -13,7 +13,7 @@ from dlm.plugin import service
 from tests.dlm.client.embedded import skip_first_grace_period
 from tests.timers import timers
 from tests.waiting import until
-from vsync.transport.memory import MemoryHub
+from vsync.transport.in_memory import MemoryHub
 from vsync.types.views import ClusterConfig, Peer
 
 PEERS = tuple(Peer(number, name, (f"127.0.0.1:{number}",)) for number, name in enumerate("abc", 1))

@@ -3,7 +3,7 @@
 import pytest
 
 import dlm
-from dlm.client.session.core.record import Record
+from dlm.client.session.core.lock_record import Record
 from dlm.client.session.handle import LockHandle
 from dlm.client.session.keeping.moves import Moves
 from dlm.node.locks.handles import OPEN

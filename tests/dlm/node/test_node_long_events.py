@@ -10,7 +10,6 @@ from typing import Any
 import pytest
 
 from dlm.protocol.modes import CACHE, EX, NL, NOORDER, NOQUEUE, NOTIFY, PR
-from dlm.table.budget import ITEM_COST, UNLIMITED, run_for
 from dlm.table.copies.catch_up import ReplayLog
 from dlm.table.copies.state_transfer import Joiner
 from dlm.table.grants.resource import Resource
@@ -18,6 +17,7 @@ from dlm.table.lockspace_options import PLAIN
 from dlm.table.lockspaces import CREATE
 from dlm.table.messages import Kind, Message
 from dlm.table.names.directory import SHARED
+from dlm.table.turn_budget import ITEM_COST, UNLIMITED, run_for
 from tests.dlm.crowded import Crowded
 from tests.dlm.graphs import Names
 from tests.dlm.ordered import Order, apply_all
@@ -131,7 +131,7 @@ def test_a_joiner_replays_a_long_event(kind: Kind, body: tuple[Any, ...]) -> Non
 
 
 def test_a_release_during_a_clean_up(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("dlm.table.budget.TURN_BUDGET", 8 * ITEM_COST)
+    monkeypatch.setattr("dlm.table.turn_budget.TURN_BUDGET", 8 * ITEM_COST)
 
     def release(count: int) -> list[float]:
         bus = Crowded(count)
@@ -154,7 +154,7 @@ def test_a_release_during_a_clean_up(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_a_leaving_node_replies_before_its_goodbye(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("dlm.table.budget.TURN_BUDGET", 8 * ITEM_COST)
+    monkeypatch.setattr("dlm.table.turn_budget.TURN_BUDGET", 8 * ITEM_COST)
 
     def leave(count: int) -> list[float]:
         bus = Queued(count)

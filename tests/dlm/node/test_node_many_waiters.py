@@ -9,10 +9,10 @@ import pytest
 
 from dlm.node.ordered_inputs import OrderedInputs
 from dlm.node.service import DlmService
-from dlm.table.budget import ITEM_COST
 from dlm.table.copies.forecast import Forecast
 from dlm.table.lockspaces import Release
 from dlm.table.members import Membership
+from dlm.table.turn_budget import ITEM_COST
 from tests.dlm.bus import LEASE, MS
 from tests.dlm.queued import Queued
 from tests.lab.locks.workload import lock_plugins
@@ -96,7 +96,7 @@ EVENTS = (
 @pytest.mark.long
 @pytest.mark.parametrize("event", EVENTS)
 def test_no_turn_grows_with_the_waiting_requests(event: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("dlm.table.budget.TURN_BUDGET", 8 * ITEM_COST)
+    monkeypatch.setattr("dlm.table.turn_budget.TURN_BUDGET", 8 * ITEM_COST)
     monkeypatch.setattr("dlm.table.checksum.NAMES", 8)
     few, many = Queued(150), Queued(600)
     for bus in few, many:

@@ -7,8 +7,8 @@ from functools import partial
 import pytest
 
 from dlm.protocol import idle_page
-from dlm.table.budget import UNLIMITED
 from dlm.table.lockspaces import Release
+from dlm.table.turn_budget import UNLIMITED
 from tests.dlm.bus import LEASE, MS
 from tests.dlm.queued import Queued
 

@@ -8,7 +8,7 @@ import pytest
 
 from dlm.node.locks.handles import LOCKS_PER_NAME
 from dlm.protocol.modes import EX, NL
-from dlm.table.copies.replica import NUMBERS_LIMIT
+from dlm.table.copies.table_copy import NUMBERS_LIMIT
 from dlm.table.messages import Kind
 from tests.dlm.bus import LEASE, MS, Bus, FakeHost
 from vsync.errors import Backpressure

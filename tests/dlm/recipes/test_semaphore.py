@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 import dlm
-from dlm.client.session.core.record import Record
+from dlm.client.session.core.lock_record import Record
 from dlm.client.session.flows import run
 from dlm.testing.clusters import MemoryCluster
 from tests.waiting import until

@@ -9,7 +9,7 @@ from dlm.node.locks import deferred_replies
 from dlm.node.locks.confirmations import Confirmations
 from dlm.node.lockspaces.access import LockspaceAccess
 from dlm.protocol.modes import NL
-from dlm.table.copies.replica import State
+from dlm.table.copies.table_copy import State
 from tests.dlm.bus import LEASE, MS, Bus
 from tests.dlm.fencing import FencedBus
 from tests.dlm.keeping import LEASE_S, KeepStage

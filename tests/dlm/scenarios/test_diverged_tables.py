@@ -15,7 +15,7 @@ from tests.lab.locks.workload import LockOptions, LockPlugin
 from tests.lab.ring.simulator.cluster import SimCluster
 from tests.lab.ring.simulator.options import draw, scaled
 from tests.lab.ring.simulator.run import run
-from vsync.testing.events import Noted
+from vsync.testing.observations import Noted
 
 BUDGET_S = 5.0  # real time for the seeds
 IDLE = LockOptions(clients=0, names=1, interval=1_000_000, own=0.0, end=0.0, late=1, modes=(EX,))

@@ -9,7 +9,7 @@ import pytest
 
 from dlm.table import lockspace_messages, snapshot
 from dlm.table.copies import surviving_state
-from dlm.table.copies.replica import Replica
+from dlm.table.copies.table_copy import Replica
 from dlm.table.lockspaces import Spaces
 from dlm.table.messages import Kind
 from tests.dlm.keeping import LEASE_S, KeepStage

@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 
 from dlm.protocol.modes import CR, EX, NL, PR
-from dlm.table.budget import ITEM_COST
 from dlm.table.grants.resource import EffectKind
 from dlm.table.messages import Kind, key_of
 from dlm.table.names.directory import Placement
 from dlm.table.names.past import held_at
+from dlm.table.turn_budget import ITEM_COST
 from tests.dlm import ordered
 from tests.dlm.bus import LEASE, Bus
 from tests.dlm.ordered import NODES, apply_all
@@ -261,7 +261,7 @@ def test_status_counts_names_by_their_form() -> None:
 
 def test_a_crowd_is_purged_in_pieces_while_others_go_on(monkeypatch: pytest.MonkeyPatch) -> None:
     """A thousand names of a dead node: what is asked of them meanwhile is answered as if they were free already."""
-    monkeypatch.setattr("dlm.table.budget.TURN_BUDGET", 10 * ITEM_COST)
+    monkeypatch.setattr("dlm.table.turn_budget.TURN_BUDGET", 10 * ITEM_COST)
     bus = Bus()
     for number in range(300):
         bus.lock(3, b"n%d" % number)

@@ -16,7 +16,7 @@ import vsync
 from dlm import Mode
 from dlm.plugin import service
 from tests.vsync.support import ALONE
-from vsync.transport.memory import MemoryHub
+from vsync.transport.in_memory import MemoryHub
 
 
 @pytest.fixture(params=["memory", "file"])

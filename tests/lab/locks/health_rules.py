@@ -21,7 +21,7 @@ from tests.lab.ring.faults.health import Health
 from tests.lab.ring.simulator.cluster import SimCluster
 from tests.lab.ring.simulator.host import SimNode
 from tests.lab.ring.simulator.plugin import Plugin
-from vsync.testing.events import Noted
+from vsync.testing.observations import Noted
 from vsync.testing.violation import Violation
 
 SAMPLES_PER_TOKEN = 5

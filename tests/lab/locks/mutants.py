@@ -46,8 +46,8 @@ from dlm.table.copies.catch_up import ReplayLog
 from dlm.table.copies.keep_time import KeepTime
 from dlm.table.copies.lease import Lease, Leases
 from dlm.table.copies.outbox import Outbox
-from dlm.table.copies.replica import Replica
 from dlm.table.copies.surviving_state import StateSummary
+from dlm.table.copies.table_copy import Replica
 from dlm.table.deadlocks.waits import WaitIndex
 from dlm.table.grants import kept_locks
 from dlm.table.grants.resource import Resource
@@ -64,7 +64,7 @@ from vsync.ipc import lease_page
 from vsync.ipc.remote.lease import Promise
 from vsync.ring.membership import failure
 from vsync.ring.ordering import receipts
-from vsync.ring.roll_call import budget, roster
+from vsync.ring.roll_call import roster, time_budget
 
 # ------------------------------------------------------------ faults
 
@@ -332,7 +332,7 @@ MUTANTS = (
         (Replies.lose, "self._host.push(", "False and self._host.push("), stress=AWAY, plugins=holding),
     NO_ROLL_CALL,
     Mutant("a node that returns from a stall believes the JOINs that have waited", "STALL",
-        (budget.predates_return, FIRST, "return False"), stress=STALLS, plugins=_watched),
+        (time_budget.predates_return, FIRST, "return False"), stress=STALLS, plugins=_watched),
     Mutant("a node that returns from a stall believes the grades that have waited", "STALL",
         (failure.fail, "failed -= budget.awaited(e)", "pass"), stress=STALLS, plugins=_watched),
 )  # fmt: skip

@@ -15,7 +15,7 @@ from bisect import bisect_left, insort
 from dataclasses import dataclass, field
 
 from tests.lab.ring.trace import Sent, Withdrawn
-from vsync.testing.events import Crashed, Delivered, Started, Viewed, at, node
+from vsync.testing.observations import Crashed, Delivered, Started, Viewed, at, node
 from vsync.testing.violation import Violation
 from vsync.types.views import Member, RingId
 

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from vsync.testing.events import Viewed
+from vsync.testing.observations import Viewed
 from vsync.testing.violation import Violation
 from vsync.types.views import Member, RingId, View
 

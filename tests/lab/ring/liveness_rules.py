@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections import deque
 
-from vsync.testing.events import Viewed
+from vsync.testing.observations import Viewed
 from vsync.testing.violation import Violation
 from vsync.types.timing import Timing
 

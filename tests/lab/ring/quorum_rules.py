@@ -19,7 +19,7 @@ from itertools import combinations, pairwise
 from vsync.quorum.counted_node_list import file_settings
 from vsync.quorum.policy import ADMITTED_ASIDE, MemberFlags
 from vsync.ring.state_record import StateRecord
-from vsync.testing.events import Started, Viewed
+from vsync.testing.observations import Started, Viewed
 from vsync.testing.violation import Violation
 from vsync.types.manual_membership import PROPOSAL, Proposal
 from vsync.types.node_list import NodeList

@@ -14,7 +14,7 @@ from typing import Any
 
 import msgpack
 
-from vsync.testing.events import Crashed, Delivered, Event, Started, Viewed
+from vsync.testing.observations import Crashed, Delivered, Event, Started, Viewed
 from vsync.testing.timeline import timeline
 
 

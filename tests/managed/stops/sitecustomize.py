@@ -72,7 +72,7 @@ WRAPPED = {
         ("Changes.propose", name_change, None),
         ("Changes.name_in_list", fetched, None),
     ],
-    "vsync.cluster.management.members": [("Members.ask", written, None)],
+    "vsync.cluster.management.member_calls": [("Members.ask", written, None)],
     "vsync.services.nodes": [("NodesService.deliver", None, ordered)],
     "vsync.cluster.management.local_store": [
         ("LocalStore.__init__", None, at("daemon started")),

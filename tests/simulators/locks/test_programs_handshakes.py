@@ -2,15 +2,15 @@
 
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
 from tests.lab.locks.programs.handshakes import STEPS, ClientPort
-from vsync.ipc.remote import admission
+from vsync.ipc.remote import handshakes
 
 CROWD = 12
 STEP_US = int(LEASE_S * 1e6) // 50
 
 
 def test_the_clients_of_a_killed_node_move_with_one_handshake_each(monkeypatch):
-    monkeypatch.setattr(admission, "MAX_PENDING", 2)
-    monkeypatch.setattr(admission, "TICK_US", STEP_US)
+    monkeypatch.setattr(handshakes, "MAX_PENDING", 2)
+    monkeypatch.setattr(handshakes, "TICK_US", STEP_US)
     monkeypatch.setattr("tests.lab.locks.programs.handshakes.TICK_US", STEP_US)
     stage = KeepStage()
     programs = [stage.program(1, remote=True) for _ in range(CROWD)]

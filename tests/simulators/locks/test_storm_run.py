@@ -4,7 +4,7 @@ import pytest
 
 from tests.lab.locks.storm.faults import LEASES
 from tests.lab.locks.storm.run import WHOLE_S, Plan
-from vsync.ring.roll_call.pace import pace_of
+from vsync.ring.roll_call.times import pace_of
 from vsync.types.timing import Timing
 
 

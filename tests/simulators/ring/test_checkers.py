@@ -9,7 +9,7 @@ import pytest
 
 from tests.lab.ring.checkers import Checkers
 from tests.lab.ring.trace import Sent, Trace, Withdrawn
-from vsync.testing.events import Crashed, Delivered, Event, Started, Viewed
+from vsync.testing.observations import Crashed, Delivered, Event, Started, Viewed
 from vsync.testing.violation import Violation
 from vsync.types.views import NO_RING, Entry, Member, Peer, QuorumConfig, QuorumResult, RingId, Timing, View
 

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 import pytest
 
 from tests.lab.ring.interrupted_view_rules import InterruptedViewRules
-from vsync.testing.events import Viewed
+from vsync.testing.observations import Viewed
 from vsync.testing.violation import Violation
 from vsync.types.views import Member, QuorumResult, RingId, View
 

@@ -16,7 +16,7 @@ from tests.lab.ring.simulator.run import run
 from vsync.ring.outputs import LogEvent, Persist, Send, Stopped
 from vsync.ring.state_record import StateRecord
 from vsync.service import Credentials, Service
-from vsync.testing.events import Crashed, Noted
+from vsync.testing.observations import Crashed, Noted
 from vsync.testing.scheduler import Scheduler
 from vsync.testing.violation import Violation
 from vsync.types.views import ClusterConfig, View

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import vsync
 from tests.timers import timers
-from vsync.transport.memory import MemoryHub
+from vsync.transport.in_memory import MemoryHub
 from vsync.types.views import ClusterConfig, Peer
 
 CONFIG = ClusterConfig(

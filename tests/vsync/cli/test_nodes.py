@@ -17,7 +17,7 @@ from vsync.cli import run
 from vsync.config.file import load
 from vsync.transport.cluster_key import create_key_file
 from vsync.transport.config import TransportConfig
-from vsync.transport.memory import MemoryHub
+from vsync.transport.in_memory import MemoryHub
 from vsync.types.views import ClusterConfig, Peer
 
 ALPHA = Peer(1, "alpha", ("127.0.0.1:7001",), votes=2)

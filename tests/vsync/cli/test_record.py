@@ -7,7 +7,7 @@ import vsync.cli
 from dlm.cli import record
 from tests.vsync.running import alone
 from tests.waiting import until
-from vsync.transport.memory import MemoryHub
+from vsync.transport.in_memory import MemoryHub
 
 COMMANDS = {
     "flight": lambda url, file: vsync.cli.run(["record", "dump", "--url", url, file]),

@@ -14,7 +14,7 @@ from tests.vsync.running import alone
 from tests.waiting import until
 from vsync.client import client as client_module
 from vsync.runtime.node import post_to_ring
-from vsync.transport.memory import MemoryHub
+from vsync.transport.in_memory import MemoryHub
 
 MIB = 1 << 20
 

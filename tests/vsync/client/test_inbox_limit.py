@@ -12,7 +12,7 @@ from tests.vsync.running import alone
 from tests.waiting import until
 from vsync.client import cluster_views, inbox
 from vsync.ipc import local
-from vsync.transport.memory import MemoryHub
+from vsync.transport.in_memory import MemoryHub
 
 MIB = 1 << 20
 

@@ -40,9 +40,9 @@ from vsync.ring import Engine
 from vsync.ring import checkpoint as snapshot
 from vsync.ring.outputs import Received
 from vsync.runtime.recordings import Recordings
-from vsync.testing.events import Delivered, Viewed
+from vsync.testing.observations import Delivered, Viewed
 from vsync.testing.replay import Divergence, Rerun, check_rules, rerun
-from vsync.transport.memory import MemoryHub
+from vsync.transport.in_memory import MemoryHub
 from vsync.types.views import ClusterConfig, Peer
 
 pytestmark = pytest.mark.long

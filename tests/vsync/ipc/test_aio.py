@@ -19,7 +19,7 @@ from tests.vsync.served import Served
 from vsync.errors import ForkedProcess, NotConnected, RequestFailed
 from vsync.ipc.aio import LoopChannel, connect, connect_local
 from vsync.ipc.framing import Decoder, encode
-from vsync.transport.memory import MemoryHub
+from vsync.transport.in_memory import MemoryHub
 
 WAYS = ["socket", "embedded"]
 WELCOME = {

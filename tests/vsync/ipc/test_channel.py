@@ -29,7 +29,7 @@ from vsync.ipc.local import LocalChannel
 from vsync.ipc.socket_channel import SocketChannel, connect, socket_path
 from vsync.runtime.loop import Loop
 from vsync.runtime.state_directory import MemoryStorage
-from vsync.transport.memory import MemoryHub
+from vsync.transport.in_memory import MemoryHub
 
 
 @pytest.fixture(params=["socket", "embedded"])

@@ -19,7 +19,7 @@ from vsync.monitoring.health.remedies import CODES, with_remedy
 from vsync.monitoring.health.sick_hosts import SYMPTOMS
 from vsync.monitoring.health.steps import Site
 from vsync.monitoring.health.uncertainty import UNCERTAINTY
-from vsync.monitoring.health.versions import pending_restart
+from vsync.monitoring.health.upgrades import pending_restart
 from vsync.monitoring.metrics.node import NODE
 from vsync.ring.states import Reason
 from vsync.services.view_history import ViewHistory

@@ -17,7 +17,7 @@ CLIENT_MESSAGES = """
 import os, socket, sys
 real = os.path.isdir
 os.path.isdir = lambda path: sys.argv[2] == "True" if path == "/run/systemd/system" else real(path)
-from dlm.client.session.replies import SILENT
+from dlm.client.session.refusals import SILENT
 from vsync.client.probe import probe
 from vsync.client import process_state
 from vsync.ipc.room import NO_DESCRIPTORS

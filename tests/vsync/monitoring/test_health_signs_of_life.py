@@ -6,7 +6,7 @@ import pytest
 
 from tests.vsync.some_statuses import NODES, S, cluster
 from vsync.monitoring.health import findings
-from vsync.transport.refusals import SHOWN_US, Refusals
+from vsync.transport.refused_peers import SHOWN_US, Refusals
 from vsync.types.status.problem import Problem
 
 PROBLEMS = [

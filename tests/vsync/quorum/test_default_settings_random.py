@@ -14,7 +14,7 @@ from tests.lab.locks.programs.beliefs import would_be_valid
 from tests.lab.ring.simulator.host import SESSION
 from vsync.quorum.counted_node_list import _with_settings, node_list_of
 from vsync.quorum.default_settings import FILE_DEFAULTS
-from vsync.testing.events import Viewed
+from vsync.testing.observations import Viewed
 from vsync.types.settings import ANSWER, KEEP, Settings
 from vsync.types.views import Member
 

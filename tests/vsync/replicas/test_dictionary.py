@@ -14,7 +14,7 @@ from tests.vsync.replicas.programs import Log
 from tests.waiting import until
 from vsync import MISSING, ReplicatedDict
 from vsync.replicas import entries
-from vsync.replicas.driver.calls import MAX_WRITE
+from vsync.replicas.driver.steps import MAX_WRITE
 from vsync.runtime.node import post_to_ring
 
 

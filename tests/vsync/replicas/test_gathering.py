@@ -4,7 +4,7 @@ import pytest
 
 from vsync.replicas.gathering import LONGEST_WAIT_S
 from vsync.replicas.link import Link, Machine
-from vsync.replicas.outbox import Call, Outbox
+from vsync.replicas.own_calls import Call, Outbox
 
 ROUND_TRIP_S, WAKE_S = 0.003, 0.0001
 

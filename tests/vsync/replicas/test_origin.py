@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from tests.vsync.replicas.importing.files import CLUSTER, EPOCH, position, record, save
-from vsync.replicas.importing.file import exported
+from vsync.replicas.importing.snapshot_file import exported
 from vsync.replicas.importing.source import Source
 from vsync.replicas.link import NOWHERE, Peer
 from vsync.replicas.origin import IMPORTING_S, RESUME, RETURNING_S, Origin

@@ -14,7 +14,7 @@ from tests.waiting import until
 from vsync import ReplicatedDict
 from vsync.replicas import entries
 from vsync.replicas.driver import log
-from vsync.replicas.driver.calls import MAX_WRITE
+from vsync.replicas.driver.steps import MAX_WRITE
 
 
 def test_a_copy_at_which_alone_a_write_raises_ends_and_refuses_peek(nodes, name, monkeypatch, caplog):

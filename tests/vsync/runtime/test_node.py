@@ -34,7 +34,7 @@ from vsync.ipc.local import LocalChannel
 from vsync.ring.outputs import LogEvent, Persist, Send, Stopped
 from vsync.runtime.state_directory import MemoryStorage, StateDirectory
 from vsync.service import Service
-from vsync.transport.memory import MemoryHub
+from vsync.transport.in_memory import MemoryHub
 from vsync.types.views import ClusterConfig
 
 

@@ -8,7 +8,7 @@ import pytest
 import vsync
 from tests.vsync.memory_nodes import WAIT
 from tests.vsync.running import alone
-from vsync.transport.memory import MemoryHub
+from vsync.transport.in_memory import MemoryHub
 
 
 def new_node(directory):

@@ -4,7 +4,7 @@ import pytest
 
 import vsync
 from vsync.transport.cluster_key import create_key_file
-from vsync.transport.memory import MemoryHub
+from vsync.transport.in_memory import MemoryHub
 
 TEXT = """
 [cluster]

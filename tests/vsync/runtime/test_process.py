@@ -20,7 +20,7 @@ from tests.vsync.transport.ports import free_ports
 from tests.waiting import until
 from vsync.client.events import Message
 from vsync.errors import ConfigError, ForkedProcess, NotConnected, StateDirectoryError, TransportError
-from vsync.transport.memory import MemoryHub
+from vsync.transport.in_memory import MemoryHub
 from vsync.types.views import ClusterConfig, Peer
 
 pytestmark = pytest.mark.live

@@ -11,7 +11,7 @@ import vsync
 from tests.timers import timers
 from tests.vsync.running import cluster, wait_for_members
 from vsync.runtime.ring_note import RingNote
-from vsync.transport.memory import MemoryHub
+from vsync.transport.in_memory import MemoryHub
 from vsync.types.views import ClusterConfig
 
 CLOCK = 1000

@@ -14,7 +14,7 @@ from vsync.cluster.keystore.folder import Folder
 from vsync.cluster.setup.place import Place
 from vsync.runtime.recordings import KEPT, Recordings
 from vsync.runtime.state_directory import delete_node
-from vsync.transport.memory import MemoryHub
+from vsync.transport.in_memory import MemoryHub
 
 FOREIGN = ("model.saved", "model.saved.new", "groups.saved", "copy-of-dlm.saved", "notes.new", "flight/0-mine.rec")
 

@@ -5,7 +5,7 @@ from tests.vsync.some_statuses import cluster as made_up
 from vsync.monitoring.health import findings
 from vsync.runtime.overview import Overview
 from vsync.runtime.vitals import Vitals
-from vsync.transport.facts import FactExchange, encode_facts
+from vsync.transport.node_facts import FactExchange, encode_facts
 
 NOW = 1 << 50
 

@@ -22,7 +22,7 @@ from vsync.quorum.policy import REMOVED
 from vsync.ring.membership import node_lists
 from vsync.ring.state_record import StateRecord
 from vsync.services.nodes import NodesService
-from vsync.testing.events import Noted
+from vsync.testing.observations import Noted
 from vsync.types.views import Member, Peer, QuorumConfig, View
 from vsync.wire.membership_frames import NodeListFrame
 

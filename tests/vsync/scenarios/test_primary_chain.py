@@ -18,7 +18,7 @@ from tests.mutation import fails_with, reverted
 from vsync.quorum.policy import MemberFlags, newest_primary
 from vsync.ring.membership import interrupted
 from vsync.ring.state_record import PendingView, StateRecord
-from vsync.testing.events import Noted, Viewed
+from vsync.testing.observations import Noted, Viewed
 from vsync.types.views import QuorumConfig, RingId, View
 from vsync.wire.frames import MAX_RING_SEQ
 from vsync.wire.membership_frames import Commit, CommitEntry

@@ -13,7 +13,7 @@ from tests.lab.ring.simulator.run import run
 from tests.lab.ring.tools.command import main
 from tests.lab.ring.tools.shrink import parse, spell
 from tests.vsync.scenarios.broken_paths import WITHOUT_ROLL_CALL, both, broken, named, pauses, primary
-from vsync.testing.events import Noted
+from vsync.testing.observations import Noted
 from vsync.testing.scheduler import Scheduler
 
 

@@ -164,7 +164,7 @@ def _check_replaceable(path: Path, saved: Backup, is_outdated: bool) -> None:
 
 
 def _summary(saved: Backup) -> dict[str, Any]:
-    from vsync.cluster.management.admission import time_text
+    from vsync.cluster.management.invited_hosts import time_text
     from vsync.ipc.remote.key_list import ClientKey
 
     clients = [ClientKey(*client).row() for client in saved.clients]

@@ -42,10 +42,10 @@ def start(folder: str | None, wait: float | None, as_json: bool) -> int:
     "vsync up" has told this host to found one.
     """
     from vsync.cluster.setup import readiness
+    from vsync.cluster.setup.host_survey import survey
     from vsync.cluster.setup.leave import take_votes_back
     from vsync.cluster.setup.place import Place
     from vsync.cluster.setup.service import Daemon, NotReady
-    from vsync.cluster.setup.survey import survey
 
     with Place.of(folder).opened(create=False) as place:
         host, daemon = survey(place, is_start=True), Daemon(place)

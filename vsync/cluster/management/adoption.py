@@ -12,7 +12,7 @@ from dataclasses import replace
 from vsync.cluster.keystore.contents import Client, KeyStore
 from vsync.cluster.management.changes import Changes, Draft, keep_trying
 from vsync.cluster.management.local_store import LocalStore
-from vsync.cluster.management.members import Members
+from vsync.cluster.management.member_calls import Members
 from vsync.cluster.management.own_node import OwnNode, Standing
 from vsync.errors import RequestFailed
 from vsync.ipc.remote.key_changes import new_pem

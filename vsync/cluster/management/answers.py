@@ -9,15 +9,15 @@ from typing import Any
 
 from vsync.cluster.keystore.contents import KeyStore
 from vsync.cluster.keystore.folder import StoredNode
-from vsync.cluster.management.admission import NOT_VALID, admit, invited
 from vsync.cluster.management.adoption import file_key_list
 from vsync.cluster.management.autopilot.duties import Duties
 from vsync.cluster.management.certificates import invitation_secret, member_secret
 from vsync.cluster.management.changes import Changes, Draft
 from vsync.cluster.management.conflict_board import ConflictBoard, is_kind
 from vsync.cluster.management.inquiry import process_id
+from vsync.cluster.management.invited_hosts import NOT_VALID, admit, invited
 from vsync.cluster.management.local_store import LocalStore
-from vsync.cluster.management.members import Members
+from vsync.cluster.management.member_calls import Members
 from vsync.cluster.management.messages import SEEKER_VERBS, Request
 from vsync.cluster.management.own_node import OwnNode, Standing
 from vsync.errors import RequestFailed

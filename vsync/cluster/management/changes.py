@@ -11,9 +11,9 @@ from dataclasses import replace
 from typing import NamedTuple, TypeVar
 
 from vsync.cluster.keystore.contents import MAX_BYTES, KeyStore
-from vsync.cluster.management.autopilot.runtime import Mutex, Runtime
+from vsync.cluster.management.autopilot.environment import Mutex, Runtime
 from vsync.cluster.management.local_store import LocalStore
-from vsync.cluster.management.members import Members
+from vsync.cluster.management.member_calls import Members
 from vsync.cluster.management.own_node import OwnNode, Standing
 from vsync.errors import RequestFailed
 from vsync.ipc.reply import run_blocking

@@ -14,14 +14,14 @@ from vsync.cluster.keystore.autopilot import MOST_EXPECTED, REMOVE_AFTER_MS, VOT
 from vsync.cluster.keystore.backup import Backup, FormerNode
 from vsync.cluster.keystore.contents import Client, Invited, KeyStore
 from vsync.cluster.keystore.invitation import MAX_VALID_S, NUMBER_BYTES, Invitation
-from vsync.cluster.management.admission import check_quorum_lasts, invited, time_text
 from vsync.cluster.management.adoption import adopt
 from vsync.cluster.management.autopilot.duties import Duties, listing
 from vsync.cluster.management.certificates import invitation_secret, pin_of
 from vsync.cluster.management.changes import PATIENCE_S, Changes, Draft
 from vsync.cluster.management.conflict_board import ConflictBoard, is_kind
+from vsync.cluster.management.invited_hosts import check_quorum_lasts, invited, time_text
 from vsync.cluster.management.local_store import LocalStore, key_list_of
-from vsync.cluster.management.members import Members
+from vsync.cluster.management.member_calls import Members
 from vsync.cluster.management.own_node import OwnNode, Standing
 from vsync.cluster.management.rotation import Rotation
 from vsync.errors import RequestFailed

@@ -5,11 +5,11 @@ from __future__ import annotations
 from vsync.cluster.keystore.contents import KeyStore
 from vsync.cluster.keystore.folder import REJOIN
 from vsync.cluster.management.autopilot.duties import Duties
-from vsync.cluster.management.autopilot.runtime import Runtime
+from vsync.cluster.management.autopilot.environment import Runtime
 from vsync.cluster.management.changes import PASSING, Changes, Draft
 from vsync.cluster.management.local_store import LocalStore
 from vsync.cluster.management.lookout import Lookout
-from vsync.cluster.management.members import Members
+from vsync.cluster.management.member_calls import Members
 from vsync.cluster.management.own_node import OwnNode, Standing
 from vsync.cluster.management.port import JoinPort
 from vsync.errors import NotConnected, RequestFailed, StateDirectoryError, VsyncError

@@ -9,8 +9,8 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from vsync.cluster.keystore.folder import StoredNode
-from vsync.cluster.management.calls import call
 from vsync.cluster.management.certificates import member_secret, pin_of
+from vsync.cluster.management.port_calls import call
 from vsync.errors import RequestFailed
 from vsync.transport.address import Resolve
 from vsync.types.node_list import NodeList

@@ -8,8 +8,8 @@ from dataclasses import replace
 
 from vsync.cluster.keystore.contents import KeyStore
 from vsync.cluster.keystore.folder import Folder, StoredNode
-from vsync.cluster.management.autopilot.runtime import Mutex, Runtime
-from vsync.cluster.management.members import Members
+from vsync.cluster.management.autopilot.environment import Mutex, Runtime
+from vsync.cluster.management.member_calls import Members
 from vsync.cluster.management.own_node import OwnNode, Standing
 from vsync.errors import NotConnected, RequestFailed
 from vsync.helpers.logs import get_logger

@@ -6,10 +6,10 @@ import random
 import threading
 import time
 
-from vsync.cluster.management.calls import PAUSE_PER_CALL_S
 from vsync.cluster.management.local_store import LocalStore
-from vsync.cluster.management.members import Members
+from vsync.cluster.management.member_calls import Members
 from vsync.cluster.management.own_node import OwnNode
+from vsync.cluster.management.port_calls import PAUSE_PER_CALL_S
 from vsync.cluster.management.sightings import sight_all
 from vsync.errors import NotConnected, RequestFailed
 from vsync.ipc.reply import run_blocking

@@ -7,7 +7,7 @@ import ssl
 from vsync.cluster.keystore.folder import Folder
 from vsync.cluster.management.answers import Answers
 from vsync.cluster.management.autopilot.duties import Duties
-from vsync.cluster.management.autopilot.runtime import Runtime
+from vsync.cluster.management.autopilot.environment import Runtime
 from vsync.cluster.management.certificates import Roster, port_context
 from vsync.cluster.management.changes import Changes
 from vsync.cluster.management.commands import Commands
@@ -15,7 +15,7 @@ from vsync.cluster.management.conflict_board import ConflictBoard
 from vsync.cluster.management.follower import Follower
 from vsync.cluster.management.local_store import LocalStore
 from vsync.cluster.management.lookout import Lookout
-from vsync.cluster.management.members import Members
+from vsync.cluster.management.member_calls import Members
 from vsync.cluster.management.own_node import OwnNode
 from vsync.ipc.remote.stored_lists import StoredLists
 

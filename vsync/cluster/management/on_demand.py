@@ -145,7 +145,7 @@ class OnDemand:
                 self._management.close()
 
     def _load(self) -> Management:
-        from vsync.cluster.management.autopilot.runtime import Runtime
+        from vsync.cluster.management.autopilot.environment import Runtime
         from vsync.cluster.management.manager import Management
 
         with self._lock:

@@ -6,8 +6,8 @@ import threading
 from collections.abc import Iterable
 
 from vsync.cluster.keystore.folder import StoredNode
-from vsync.cluster.management.calls import HandshakeFailed, HandshakeTimedOut, certificate_at
 from vsync.cluster.management.certificates import Roster, is_ahead, is_of_seeker, pin_of, pin_shown, roster_shown
+from vsync.cluster.management.port_calls import HandshakeFailed, HandshakeTimedOut, certificate_at
 from vsync.errors import RequestFailed
 from vsync.types.node_list import Peer
 from vsync.types.status.node import Sighting

@@ -28,12 +28,12 @@ from vsync.cluster.management.autopilot.seeker import (
     Store,
     Wait,
 )
-from vsync.cluster.management.calls import PAUSE_PER_CALL_S
 from vsync.cluster.management.certificates import seeker_context, seeker_secret
 from vsync.cluster.management.messages import Request
 from vsync.cluster.management.port import JoinPort
+from vsync.cluster.management.port_calls import PAUSE_PER_CALL_S
 from vsync.cluster.seeds.disk import Disk
-from vsync.cluster.seeds.runtime import HostRuntime
+from vsync.cluster.seeds.environment import HostRuntime
 from vsync.config.addresses import host_name
 from vsync.config.file import Site
 from vsync.errors import ConfigError, RequestFailed, TransportError

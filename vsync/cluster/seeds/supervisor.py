@@ -12,7 +12,7 @@ from vsync.cluster.keystore.wishes import Wishes
 from vsync.cluster.management.autopilot.duties import KEEP_QUORUM_S, RESIGN_S
 from vsync.cluster.management.changes import PASSING
 from vsync.cluster.seeds.disk import LOCK, Disk
-from vsync.cluster.seeds.runtime import HostRuntime, RunningNode
+from vsync.cluster.seeds.environment import HostRuntime, RunningNode
 from vsync.cluster.seeds.search import Search
 from vsync.config.file import Site
 from vsync.errors import NotConnected, RequestFailed, VsyncError

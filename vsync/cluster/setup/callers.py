@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from vsync.transport.address import include_ipv4
-from vsync.transport.refusals import USES_ZMQ
+from vsync.transport.refused_peers import USES_ZMQ
 from vsync.transport.udp_encryption import ENCRYPTED, PLAIN
 from vsync.types.node_list import parse_address
 

@@ -12,10 +12,10 @@ from vsync.cluster.lifecycle import Action, Command, HostState, decide
 from vsync.cluster.management.adoption import first_store
 from vsync.cluster.setup import readiness
 from vsync.cluster.setup.callers import first_call
-from vsync.cluster.setup.former import check_unchanged, own_listen
+from vsync.cluster.setup.host_survey import Host, survey
+from vsync.cluster.setup.own_identity import check_unchanged, own_listen
 from vsync.cluster.setup.place import Place
 from vsync.cluster.setup.service import Daemon
-from vsync.cluster.setup.survey import Host, survey
 from vsync.config import addresses
 from vsync.errors import ConfigError
 from vsync.transport.cluster_key import ClusterKey

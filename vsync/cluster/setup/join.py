@@ -9,13 +9,13 @@ from typing import Any
 from vsync.cluster.keystore.folder import StoredNode
 from vsync.cluster.keystore.invitation import Invitation
 from vsync.cluster.lifecycle import Action, Command, HostState, decide
-from vsync.cluster.management.calls import HandshakeFailed, call
 from vsync.cluster.management.changes import PASSING
+from vsync.cluster.management.port_calls import HandshakeFailed, call
 from vsync.cluster.setup import readiness
-from vsync.cluster.setup.former import check_unchanged, node_of_file, own_listen
+from vsync.cluster.setup.host_survey import Host, survey
+from vsync.cluster.setup.own_identity import check_unchanged, node_of_file, own_listen
 from vsync.cluster.setup.place import Place
 from vsync.cluster.setup.service import Daemon
-from vsync.cluster.setup.survey import Host, survey
 from vsync.config import addresses
 from vsync.config.file import cluster_name, listen_addresses, transport_name
 from vsync.errors import ConfigError, RequestFailed

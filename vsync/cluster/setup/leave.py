@@ -20,9 +20,9 @@ from vsync.cluster.lifecycle import Action, Command, HostState
 from vsync.cluster.management.changes import PASSING, persist
 from vsync.cluster.management.inquiry import call_as_node
 from vsync.cluster.setup import readiness
+from vsync.cluster.setup.host_survey import Host, survey
 from vsync.cluster.setup.place import Place, writing
 from vsync.cluster.setup.service import Daemon
-from vsync.cluster.setup.survey import Host, survey
 from vsync.errors import ConfigError, RequestFailed, VsyncError
 from vsync.helpers.files import read_file, replace_file
 from vsync.quorum.due_votes import lasting_votes

@@ -19,11 +19,11 @@ from vsync.cluster.keystore.folder import StoredNode
 from vsync.cluster.lifecycle import Command, HostState, refusal
 from vsync.cluster.management.changes import PATIENCE_S, persist
 from vsync.cluster.management.inquiry import ask_nodes, call_as_node, runs_elsewhere
-from vsync.cluster.setup.former import node_of_file
+from vsync.cluster.setup.host_survey import Host, survey
 from vsync.cluster.setup.moved_config import MovedConfig
+from vsync.cluster.setup.own_identity import node_of_file
 from vsync.cluster.setup.place import Place
 from vsync.cluster.setup.service import Daemon, NotReady, Status
-from vsync.cluster.setup.survey import Host, survey
 from vsync.config.addresses import check_local, check_ports, is_local, is_loopback, with_port
 from vsync.config.file import listen_addresses, load
 from vsync.errors import ConfigError, RequestFailed, VsyncError

@@ -17,11 +17,11 @@ from vsync.cluster.lifecycle import Action, Command, HostState, decide
 from vsync.cluster.management.inquiry import ask_nodes
 from vsync.cluster.seeds.lookup import resolve
 from vsync.cluster.setup import readiness
-from vsync.cluster.setup.former import own_listen
+from vsync.cluster.setup.host_survey import Host, survey
 from vsync.cluster.setup.init import Wishes, check_nobody_calls, init
+from vsync.cluster.setup.own_identity import own_listen
 from vsync.cluster.setup.place import Place, writing
 from vsync.cluster.setup.service import Daemon
-from vsync.cluster.setup.survey import Host, survey
 from vsync.cluster.setup.survivors import survivors
 from vsync.config import addresses
 from vsync.config.file import cluster_name

@@ -13,8 +13,8 @@ from vsync.cluster.keystore.backup import Backup
 from vsync.cluster.keystore.ports import client_address, join_address
 from vsync.cluster.management.certificates import caller_context, is_of_seeker
 from vsync.helpers.url import host_and_port
+from vsync.ipc.remote.host_names import connect
 from vsync.ipc.remote.key_changes import certificate_of
-from vsync.ipc.remote.names import connect
 
 ANSWER_S = 2.0
 _THREADS = 32

@@ -16,10 +16,10 @@ from vsync.cluster.keystore.folder import StoredNode
 from vsync.cluster.keystore.join_secret import TAKEN_LITERALLY
 from vsync.cluster.keystore.wishes import Wishes
 from vsync.cluster.lifecycle import Action, Command, HostState
-from vsync.cluster.setup.former import check_unchanged, own_listen
+from vsync.cluster.setup.host_survey import survey
+from vsync.cluster.setup.own_identity import check_unchanged, own_listen
 from vsync.cluster.setup.place import Place
 from vsync.cluster.setup.service import Daemon, daemon_environment
-from vsync.cluster.setup.survey import survey
 from vsync.config import addresses
 from vsync.config.file import (
     DEFAULT_CLUSTER,

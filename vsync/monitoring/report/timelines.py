@@ -17,7 +17,7 @@ from vsync.core.flight_recorder import CHECKPOINT, NOTE, Recording
 from vsync.errors import RecordingError
 from vsync.helpers.files import read_file
 from vsync.monitoring.report.redaction import to_json
-from vsync.testing.events import Delivered, Event, Noted
+from vsync.testing.observations import Delivered, Event, Noted
 from vsync.testing.replay import Divergence, check_rules, rerun
 
 MAX_MIB = 256  #: a larger one would take too much of the host

@@ -14,10 +14,10 @@ from vsync.client.session_groups import FINISH_S
 from vsync.errors import NotConnected
 from vsync.helpers.forked import close_in_child
 from vsync.ipc.reply import Reply, Signal
-from vsync.replicas.driver.calls import Calls, Options
-from vsync.replicas.driver.runtime import Runtime
+from vsync.replicas.driver.environment import Runtime
+from vsync.replicas.driver.steps import Calls, Options
 from vsync.replicas.driver.succession import WAIT_S
-from vsync.replicas.outbox import are_over
+from vsync.replicas.own_calls import are_over
 
 
 class Driver:

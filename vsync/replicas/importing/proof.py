@@ -10,7 +10,7 @@ import hashlib
 from collections.abc import Sequence
 
 from vsync.helpers.shapes import either, unpacked
-from vsync.replicas.importing.file import Batch, Position, Snapshot, place_of
+from vsync.replicas.importing.snapshot_file import Batch, Position, Snapshot, place_of
 from vsync.replicas.link import NOWHERE, Answer
 
 _CLAIM = either((str, bytes), (str, bytes, int, int))  # generation, mark, and how far its verdicts reach

@@ -14,8 +14,8 @@ from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
 from vsync.errors import OutdatedMember, SnapshotError
-from vsync.replicas.importing.file import Batch, Snapshot, read
 from vsync.replicas.importing.proof import proven_tail
+from vsync.replicas.importing.snapshot_file import Batch, Snapshot, read
 from vsync.replicas.link import NOWHERE, Answer, Place, Rank
 from vsync.types.views import FILE_IDS
 

@@ -9,7 +9,7 @@ from collections.abc import Set
 from enum import Enum, auto
 
 from vsync.ring.engine_state import EngineState
-from vsync.ring.roll_call import budget
+from vsync.ring.roll_call import time_budget
 from vsync.types.views import Member
 
 
@@ -34,10 +34,10 @@ def fail(e: EngineState, members: Set[Member], ground: Ground) -> set[Member]:
     failed = {member for member in members if member != e.me}  # if others fail this node, it forms its own ring
     if ground is Ground.TIMEOUT:
         # JOINs do not show who is at fault, so the roll call gets the time to find out.
-        failed -= budget.protected(e) | budget.awaited(e)
+        failed -= time_budget.protected(e) | time_budget.awaited(e)
     elif ground is Ground.VERDICT:
         # The grades that this node has read after its own pause describe that pause.
-        failed -= budget.awaited(e)
+        failed -= time_budget.awaited(e)
     elif ground is Ground.STALLED:
         # The JOINs will say that it is alive, so all nodes back off instead of readmitting it immediately.
         g.heard |= failed

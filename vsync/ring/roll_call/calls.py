@@ -9,9 +9,9 @@ from __future__ import annotations
 
 from vsync.ring.engine_state import EngineState
 from vsync.ring.outputs import Send
-from vsync.ring.roll_call import budget, probation
-from vsync.ring.roll_call.pace import pace_of
+from vsync.ring.roll_call import probation, time_budget
 from vsync.ring.roll_call.state import Attendance
+from vsync.ring.roll_call.times import pace_of
 from vsync.ring.states import CALL_TIMER, OPERATIONAL
 from vsync.types.views import Member
 from vsync.wire.call_frame import Call, Symptom, encode_call
@@ -44,13 +44,13 @@ def on_timer(e: EngineState) -> None:
     roll.number += 1
     grades = {node: each.grade(roll.number, pace.allowed) for node, each in roll.attendances.items()}
     roll.grades = {node: grade for node, grade in grades.items() if grade.lag}
-    if budget.is_stalled(e):
+    if time_budget.is_stalled(e):
         _note_stall(e, frozenset())
     steps_before, roll.steps = roll.steps, _steps(e)
     if roll.steps > steps_before and roll.attendances:
         roll.moved_at = e.now
     due = roll.called_at + pace.interval if roll.attendances else roll.progress_at + e.timing.token_retransmit
-    budget.charge(e, own_pause=e.now - due if budget.is_stalled(e) else 0)
+    time_budget.charge(e, own_pause=e.now - due if time_budget.is_stalled(e) else 0)
     probation.on_interval(e)
     nodes = sorted(_to_call(e).intersection(roll.asked_for.union(roll.standings), e.others()))
     roll.attendances = {node: roll.attendances.get(node) or Attendance(roll.number) for node in nodes}
@@ -132,7 +132,7 @@ def _to_call(e: EngineState) -> set[int]:
     may_stall_again = e.now - roll.stalled_at < pace_of(e.timing).aftermath and candidates & roll.grades.keys()
     if may_stall_again or _pardons(e):
         return waiting | candidates
-    reports = roll.reports(budget.fresh_since(e))
+    reports = roll.reports(time_budget.fresh_since(e))
     asked = set(waiting)
     for node in waiting - probation.objections(e).keys():  # one member's objection is enough
         objectors = [other for other in sorted(candidates & reports.keys()) if node in reports[other].objections]
@@ -161,7 +161,7 @@ def _frame(e: EngineState, number: int, is_answer: bool) -> bytes:
         e.roll.grades,
         probation.objections(e),
         is_primary=bool(e.roll.weights),
-        is_stalled=budget.is_stalled(e),
+        is_stalled=time_budget.is_stalled(e),
         is_answer=is_answer,
     )
     packet = e.config.packet_bytes + ENCAPSULATION

@@ -7,9 +7,9 @@ starts again each time it stops answering. A ring that needs the node for its ma
 from __future__ import annotations
 
 from vsync.ring.engine_state import EngineState
-from vsync.ring.roll_call import budget
-from vsync.ring.roll_call.pace import OUTLIER, pace_of
+from vsync.ring.roll_call import time_budget
 from vsync.ring.roll_call.state import Standing
+from vsync.ring.roll_call.times import OUTLIER, pace_of
 from vsync.types.status.node import SickNode
 from vsync.types.views import Member
 from vsync.wire.call_frame import Objection, Symptom
@@ -123,10 +123,10 @@ def keeps_out(e: EngineState, node: int) -> bool:
     """True if this node must not start or disturb a view change, because a member objects or has yet to say."""
     if node not in _kept_out(e) or any(member.node == node for member in e.gathering.candidates()):
         return False
-    members, reports = budget.majority(e), e.roll.reports(budget.fresh_since(e))
+    members, reports = time_budget.majority(e), e.roll.reports(time_budget.fresh_since(e))
     others = [reports.get(member.node) for member in members - {e.me}]
     others_object = any(report is None or node in report.objections for report in others)
-    return bool(members) and (node in objections(e) or others_object or budget.is_stalled(e))
+    return bool(members) and (node in objections(e) or others_object or time_budget.is_stalled(e))
 
 
 def brought_along(e: EngineState, sender: Member, join: Join) -> set[Member]:
@@ -136,7 +136,9 @@ def brought_along(e: EngineState, sender: Member, join: Join) -> set[Member]:
     """
     g, members = e.gathering, e.ring.member_set
     on_probation = {node for node, standing in _kept_out(e).items() if e.now < standing.probation_ends}
-    is_plain_merge = sender not in members and not members & (g.failed | join.failed) and not budget.is_stalled(e)
+    is_plain_merge = (
+        sender not in members and not members & (g.failed | join.failed) and not time_budget.is_stalled(e)
+    )
     return {member for member in join.proc - g.proc if member.node in on_probation} if is_plain_merge else set()
 
 
@@ -153,7 +155,7 @@ def in_restart_loop(e: EngineState) -> set[Member]:
 
 def _has_heard_majority(e: EngineState) -> bool:
     """A member that has sent no JOIN may be dead, and then the ring may need the node that keeps restarting."""
-    present = budget.majority(e) & (e.gathering.heard | {e.me})
+    present = time_budget.majority(e) & (e.gathering.heard | {e.me})
     return bool(present) and e.roll.is_majority({member.node for member in present})
 
 
@@ -170,14 +172,14 @@ def decides(e: EngineState, node: int) -> bool:
 
 def has_to_wait(e: EngineState) -> bool:
     """True while the primary ring keeps this node out. It would otherwise slip in with another node that starts."""
-    reports = () if e.roll.weights else e.roll.reports(budget.fresh_since(e)).values()
+    reports = () if e.roll.weights else e.roll.reports(time_budget.fresh_since(e)).values()
     return any(report.is_primary and e.me.node in report.objections for report in reports)
 
 
 def needed(e: EngineState) -> set[Member]:
     """Return the nodes that are kept out and answer, if the members are no majority without them."""
-    answering = _kept_out(e).keys() & e.roll.reports(budget.fresh_since(e)).keys()
-    if not answering or budget.majority(e):
+    answering = _kept_out(e).keys() & e.roll.reports(time_budget.fresh_since(e)).keys()
+    if not answering or time_budget.majority(e):
         return set()
     return {Member(node, e.roll.standings[node].incarnation) for node in answering}
 
@@ -186,7 +188,7 @@ def sick_nodes(e: EngineState) -> list[SickNode]:
     """Return the rows for the status. A node that is simply down has none."""
     own, alive = objections(e), waiting(e)
     found = [(node, each) for node, each in own.items() if each.probation or node in alive]
-    for report in e.roll.reports(budget.fresh_since(e)).values():
+    for report in e.roll.reports(time_budget.fresh_since(e)).values():
         if e.me.node not in report.members and e.me.node in report.objections and report.is_primary:
             found.append((e.me.node, report.objections[e.me.node]))
         elif report.ring_seq == e.ring.id.seq:

@@ -12,8 +12,8 @@ from functools import cached_property
 from typing import NamedTuple
 
 from vsync.ring.membership import connectivity
-from vsync.ring.roll_call.pace import CLEARLY_SLOWER, MANY_MISSED, OUTLIER_LAG, Pace
 from vsync.ring.roll_call.state import RollCall
+from vsync.ring.roll_call.times import CLEARLY_SLOWER, MANY_MISSED, OUTLIER_LAG, Pace
 from vsync.types.views import Member
 from vsync.wire.call_frame import Grade, Symptom
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 from vsync.services.groups.access import Access
-from vsync.services.groups.clients import Membership, Watch
+from vsync.services.groups.local_members import Membership, Watch
 
 Key = tuple[int, int]  #: node and session. A view removes the processes of an incarnation before the next one comes
 #: What a pushed view says besides its members: ``id`` of the ring, ``primary``, ``transitional``, its own id as

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 
 from vsync.helpers.shapes import COUNT, fits
 from vsync.services.groups.epochs import KNOWLEDGE, Knowledge
-from vsync.services.groups.roster import Listed
+from vsync.services.groups.node_processes import Listed
 from vsync.types.views import View
 
 _HEADING = (str, (str, bool, [COUNT]), KNOWLEDGE, ...)

@@ -10,10 +10,10 @@ from vsync.errors import Backpressure, MessageTooLarge, RequestFailed
 from vsync.helpers.shapes import PAIR, fits
 from vsync.service import Credentials, Host, Service
 from vsync.services.groups.access import READ, USE, Access, Rules
-from vsync.services.groups.backlog import Backlog
-from vsync.services.groups.clients import Client, Clients, Membership, WaitingSend, Watch
+from vsync.services.groups.deferred_work import Backlog
 from vsync.services.groups.group import Group
 from vsync.services.groups.listing import OnListed, collect
+from vsync.services.groups.local_members import Client, Clients, Membership, WaitingSend, Watch
 from vsync.services.groups.messages import (
     BATCH,
     CLAIM,
@@ -27,10 +27,10 @@ from vsync.services.groups.messages import (
     encode,
     is_batch,
 )
+from vsync.services.groups.replica_survey import MAX_REPLICAS, Surveys, replicas_of
 from vsync.services.groups.restarts import Restarts
 from vsync.services.groups.stored import Stored, StoreReplicas
 from vsync.services.groups.stream import Stream
-from vsync.services.groups.survey import MAX_REPLICAS, Surveys, replicas_of
 from vsync.services.groups.table import Table
 from vsync.services.groups.writes import has_write
 from vsync.services.known_arguments import GROUP

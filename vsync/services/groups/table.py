@@ -11,8 +11,8 @@ from typing import Any
 
 from vsync.service import Host
 from vsync.services.groups.access import READ, USE, Rules
-from vsync.services.groups.clients import Clients, Membership, Watch
 from vsync.services.groups.group import Group, Key, Process, Ring
+from vsync.services.groups.local_members import Clients, Membership, Watch
 from vsync.types.views import REPLICA_DATA
 
 ROWS_PER_UNIT = 8  #: members that are looked at or sent

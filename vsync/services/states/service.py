@@ -16,7 +16,7 @@ from vsync.services.states import description, messages, start
 from vsync.services.states.arguments import checked_name
 from vsync.services.states.catalog import USED, Change
 from vsync.services.states.followers import CREDIT_BYTES, SERVICE, Follower, Followers, Request
-from vsync.services.states.former import Former
+from vsync.services.states.former_states import Former
 from vsync.services.states.log import Log
 from vsync.services.states.messages import NOWHERE, Message, Place
 from vsync.services.states.quotas import LOW_ROOM, Quotas

@@ -12,10 +12,10 @@ import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Self, cast
 
-from dlm.client.session import replies
+from dlm.client.session import refusals
 from dlm.client.session.core.lock_cache import CachedLocks
+from dlm.client.session.core.request_window import Unsent, Window
 from dlm.client.session.core.states import DAEMON_GONE, EVICTED, FORKED, RESUMABLE_REASONS, SUSPENDED
-from dlm.client.session.core.window import Unsent, Window
 from dlm.client.session.deadline import GRACE_S, TRY_PATIENCE_S, Deadline, Timeout
 from dlm.client.session.flows import CANCEL_SCOPE, Claims, Driver
 from dlm.client.session.loss_log import LossLog
@@ -29,7 +29,7 @@ from vsync.ipc.socket_channel import SocketChannel, clocks_of
 
 if TYPE_CHECKING:
     from dlm.client.session.core.kept import KeptLocks
-    from dlm.client.session.core.record import Record, Unlock
+    from dlm.client.session.core.lock_record import Record, Unlock
     from vsync.ipc.channel import Channel
 
 SERVICE = "dlm"
@@ -153,15 +153,15 @@ class BaseSession:
 
     def cause(self, reason: str, was_kept: bool = False) -> str:
         """Explain a loss. The reasons ``daemon_gone`` and ``lease`` also occur while the daemon is healthy."""
-        channel, text = self.channel, replies.LOST_TEXT.get(reason, reason)
+        channel, text = self.channel, refusals.LOST_TEXT.get(reason, reason)
         if reason == SUSPENDED and channel.remote:
-            return f"the lease has expired: {replies.STALLED}" if channel.has_stalled() else replies.REMOTE_LEASE
+            return f"the lease has expired: {refusals.STALLED}" if channel.has_stalled() else refusals.REMOTE_LEASE
         has_ended = reason == DAEMON_GONE
         daemon_stops = self.root.phase == STOPPING and channel.end_code in ("", "stopped")
         if has_ended and channel.remote and channel.has_stalled():
-            text = f"{replies.STALLED}, and its session was closed in the meantime"
+            text = f"{refusals.STALLED}, and its session was closed in the meantime"
         elif daemon_stops and (has_ended or reason == EVICTED):  # either may be noticed before the push ``leaving``
-            text = replies.LOST_TEXT["leaving"]
+            text = refusals.LOST_TEXT["leaving"]
         elif has_ended and channel.end_code == "silent":
             text = "the node heard nothing from this program, which stalled or was cut off"
         elif has_ended and (channel.remote or channel.end_code in _CLIENT_FAULTS):
@@ -250,14 +250,14 @@ class BaseSession:
         while not await self.driver.wait(reply.done, GRACE_S, reply):
             probe = self.probe()
             if not await self.driver.wait(probe.done, TRY_PATIENCE_S - GRACE_S, probe) and not reply.settled:
-                raise NotConnected(replies.SILENT)
+                raise NotConnected(refusals.SILENT)
             if for_disks is None or reply.settled:
                 continue
-            if is_query and (text := replies.reason_for(probe, "quorum")):
+            if is_query and (text := refusals.reason_for(probe, "quorum")):
                 raise NoQuorum(text)
-            if for_disks.over and (text := replies.reason_for(probe, "disks")):
-                raise replies.not_stored(name, text)
-        return replies.result(reply, name, blocks=self.driver.blocks)
+            if for_disks.over and (text := refusals.reason_for(probe, "disks")):
+                raise refusals.not_stored(name, text)
+        return refusals.result(reply, name, blocks=self.driver.blocks)
 
     async def outcome(self, reply: Reply, name: bytes, deadline: Deadline) -> Any:
         """As ``answer``, for a request whose timeout the node counts. Raises ``LockTimeout`` if it does not."""
@@ -265,17 +265,17 @@ class BaseSession:
         if not await wait(reply.done, 0 if reply.is_overdue else _usual_s(deadline), reply):
             if isinstance(reply, Unsent) and not await wait(reply.has_left, reply.limit.rest(), reply, reply.sent):
                 reply.give_up()
-                raise self._unread(name, deadline, replies.UNREAD)
+                raise self._unread(name, deadline, refusals.UNREAD)
             probe = self.probe(is_shared=not trying)  # a try must know that its own request has been read
             if not await wait(reply.done, GRACE_S, reply) and not probe.settled:
-                raise self._unread(name, deadline, replies.SILENT)
+                raise self._unread(name, deadline, refusals.SILENT)
             if not await wait(reply.done, TRY_PATIENCE_S - 2 * GRACE_S if trying else 0, reply):
-                raise replies.explained(replies.too_late(name, deadline.timeout), probe)
-        return replies.result(reply, name, deadline.timeout, self.driver.blocks)
+                raise refusals.explained(refusals.too_late(name, deadline.timeout), probe)
+        return refusals.result(reply, name, deadline.timeout, self.driver.blocks)
 
     def _unread(self, name: bytes, deadline: Deadline, why: str) -> DLMError:
         """Return the exception for a request that the node has not read in time."""
-        error, pace = replies.no_daemon(name, deadline.timeout, why), self.channel.pace if self.is_remote else None
+        error, pace = refusals.no_daemon(name, deadline.timeout, why), self.channel.pace if self.is_remote else None
         error._is_busy = pace is not None and self.clock_us() - pace.heard < _HEARD_US
         return error
 
@@ -293,13 +293,13 @@ class BaseSession:
         """Return the node's words about the disks that it waits for; empty if it waits for none, or is silent."""
         probe = self.root.probe()
         await self.driver.wait(probe.done, GRACE_S, probe)
-        return replies.reason_for(probe, "disks")
+        return refusals.reason_for(probe, "disks")
 
     async def blame_disks(self, late: LockTimeout) -> None:
         """A request that needs the disks has timed out. Raise an exception that names them, if they are why."""
         is_unexplained = late.reason == "held" and not (late.holders or late._was_taken)
         if is_unexplained and (trouble := await self.disk_trouble()):
-            raise replies.disks_too_late(late.name, late.timeout, trouble) from None
+            raise refusals.disks_too_late(late.name, late.timeout, trouble) from None
 
     async def wait(
         self, ready: Callable[[], object], timeout: Timeout, poll: Callable[[], float], locks: Sequence[Record] = ()

@@ -16,7 +16,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable
 from typing import Generic, TypeVar
 
-from dlm.client.session import replies
+from dlm.client.session import refusals
 from dlm.client.session.core.base_session import STOPPING, BaseSession, Changes
 from dlm.client.session.deadline import GRACE_S, Deadline
 from dlm.client.session.flows import Driver, Flow
@@ -141,7 +141,7 @@ class Dialer(ABC, Generic[S]):
         if session is not None and not self.reconnect:
             session.check_open()
         if not await self._try(self._dial, deadline):
-            raise NotConnected(f"{replies.SILENT}{self._tried()}")
+            raise NotConnected(f"{refusals.SILENT}{self._tried()}")
         if (failure := self._failure) is not None:
             if isinstance(failure, NotConnected) and session is not None and session.closed == "daemon_gone":
                 raise NotConnected(f"{failure} (before that, {session.farewell})", url=failure.url) from failure
@@ -279,7 +279,7 @@ class Dialer(ABC, Generic[S]):
                 await self.close()
         except Exception as error:  # noqa: BLE001 - raised in the callers
             if self.session is None and not self.url:  # a client that had a session has a cluster
-                replies.suggest_demo(error)
+                refusals.suggest_demo(error)
             self._failure = error
             self.failed_dials += 1
             self._note_setback(error)

@@ -12,7 +12,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any
 
-from dlm.client.session import replies
+from dlm.client.session import refusals
 from dlm.client.session.core import states
 from dlm.client.session.core.states import (
     BROKEN,
@@ -30,7 +30,7 @@ from vsync.ipc.reply import Reply
 
 if TYPE_CHECKING:
     from dlm.client.session.core.base_session import BaseSession
-    from dlm.client.session.core.record import Record
+    from dlm.client.session.core.lock_record import Record
 
 UNCONFIRMED = "no node has confirmed the release"
 
@@ -317,7 +317,7 @@ class Kept:
             reply.listeners.clear()  # or the cycle would wait for the garbage collector
             if reply.error is None:
                 self.settle(True)
-            elif replies.refused_value(reply.error, self.record.name):
+            elif refusals.refused_value(reply.error, self.record.name):
                 self.end_wait(reply.error)
                 self.settle(True)
             else:

@@ -15,7 +15,7 @@ from vsync.ipc.reply import Reply
 
 if TYPE_CHECKING:
     from dlm.client.session.core.base_session import BaseSession
-    from dlm.client.session.core.record import HoldLimit, Record
+    from dlm.client.session.core.lock_record import HoldLimit, Record
 
 #: The share of the limit for which one request also serves later calls. A busy loop thus sends 20 per limit.
 SHARED = 0.05

@@ -16,12 +16,12 @@ from collections.abc import Callable, Sequence
 from functools import cache, partial
 from typing import Any
 
-from dlm.client.session import replies
+from dlm.client.session import refusals
 from dlm.client.session.core import states
 from dlm.client.session.core.base_session import STOPPING, BaseSession
 from dlm.client.session.core.dialer import Dialer
 from dlm.client.session.core.kept import UNCONFIRMED, Kept, KeptLocks
-from dlm.client.session.core.record import Record
+from dlm.client.session.core.lock_record import Record
 from dlm.client.session.core.states import RESUMABLE_REASONS, SUSPENDED, Protection, ReleaseStep
 from dlm.client.session.deadline import FOREVER, Deadline
 from dlm.client.session.flows import run
@@ -108,7 +108,7 @@ class Keeper(KeptLocks):
             return False
         for reply in [reply for record in records if (reply := self.keeps.keep(record)) is not None]:
             if not await session.driver.wait(reply.done, deadline.patient().rest(), reply):
-                raise replies.too_late(locks[0].name, deadline.timeout)
+                raise refusals.too_late(locks[0].name, deadline.timeout)
             if reply.error is not None and getattr(reply.error, "code", "") not in REFUSALS:
                 raise NotConnected(f"the lock was granted, but could not be kept: {reply.error}")
         return True
@@ -122,7 +122,7 @@ class Keeper(KeptLocks):
             self.attend(kept)
             rest = deadline.patient().rest()
             if not await session.driver.wait(lambda: record.serial not in self.locks, rest, session.changed):
-                raise replies.too_late(record.name, deadline.timeout)
+                raise refusals.too_late(record.name, deadline.timeout)
         if self._connection.moves:  # the node may have kept it by itself, or the keeper may not have told it yet
             record.session.post("unkeep", {"h": record.serial})
 

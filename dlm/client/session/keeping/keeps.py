@@ -15,7 +15,7 @@ from typing import Any
 
 from dlm.client.session.core.base_session import BaseSession, Changes
 from dlm.client.session.core.kept import Kept, KeptLocks
-from dlm.client.session.core.record import Record
+from dlm.client.session.core.lock_record import Record
 from dlm.client.session.core.states import NEW, REQUESTED, SUSPENDED, Interest, Protection
 from dlm.client.session.keeping.batches import Batches
 from dlm.protocol.restart_limits import MAX_KEPT_PER_SESSION, MAX_TICKETS_PER_SESSION

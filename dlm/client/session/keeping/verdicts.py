@@ -13,12 +13,12 @@ from collections.abc import Callable
 from typing import Any
 from weakref import ref
 
-from dlm.client.session import replies
+from dlm.client.session import refusals
 from dlm.client.session.core import states
 from dlm.client.session.core.base_session import BaseSession
 from dlm.client.session.core.dialer import Dialer
 from dlm.client.session.core.kept import KeptLocks
-from dlm.client.session.core.record import Record
+from dlm.client.session.core.lock_record import Record
 from dlm.client.session.core.states import FORGOTTEN, Attention, Event
 from dlm.client.session.deadline import GRACE_S, Deadline
 from dlm.client.session.keeping.moves import Moves
@@ -188,9 +188,9 @@ class Verdicts:
             if await session.driver.wait(is_ready, patient.within(GRACE_S), session.changed):
                 break
             if patient.over and self._has_moved_releases() and deadline.timeout:
-                raise replies.too_late(name, deadline.timeout)
+                raise refusals.too_late(name, deadline.timeout)
             if patient.over:
-                raise replies.no_daemon(name, deadline.timeout, "an earlier lock has not reached a node yet")
+                raise refusals.no_daemon(name, deadline.timeout, "an earlier lock has not reached a node yet")
         session.check_open()
 
     def _has_moved_releases(self) -> bool:

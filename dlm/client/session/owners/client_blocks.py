@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Any
 
 from dlm.client.session.core.dialer import Dialer
-from dlm.client.session.core.record import Record
+from dlm.client.session.core.lock_record import Record
 from dlm.client.session.owners.surroundings import ENCLOSING, ClientBlock, running_generator
 
 

@@ -15,8 +15,7 @@ from collections.abc import Iterator, Sequence
 from contextvars import ContextVar
 from weakref import ref
 
-from dlm.client.session.blocks import enclosing_owners
-from dlm.client.session.core.record import Record
+from dlm.client.session.core.lock_record import Record
 from dlm.client.session.flows import Claims, Owner
 from dlm.client.session.owners.surroundings import (
     context_of,
@@ -27,6 +26,7 @@ from dlm.client.session.owners.surroundings import (
     is_of_asgiref,
     running_job,
 )
+from dlm.client.session.with_blocks import enclosing_owners
 
 
 class _Period:

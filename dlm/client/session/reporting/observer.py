@@ -15,8 +15,8 @@ from functools import partial
 from logging import DEBUG, INFO
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from dlm.client.session import replies
-from dlm.client.session.core.record import OWN_ACTS, Record
+from dlm.client.session import refusals
+from dlm.client.session.core.lock_record import OWN_ACTS, Record
 from dlm.client.session.core.states import GRANTED, REQUESTED, SUSPENDED
 from dlm.client.session.deadline import GRACE_S
 from dlm.client.session.flows import Flow
@@ -300,7 +300,7 @@ def _cause_of_wait(asked: Sequence[Reply]) -> str:
     causes = [each.text for why in answers for each in why.withheld if each.reason != "stable"]
     causes += filter(None, map(holders_text, answers))
     if not answers:
-        return str(asked[0].error or replies.SILENT)
+        return str(asked[0].error or refusals.SILENT)
     return "; ".join([*dict.fromkeys(causes)][:NAMES_PER_LINE]) or "nobody holds it now"
 
 

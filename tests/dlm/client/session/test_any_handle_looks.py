@@ -8,11 +8,11 @@ import pytest
 
 import dlm
 from dlm.client.session.any_handle import AnyHandle
-from dlm.client.session.blocks import sweep_blocks
 from dlm.client.session.core import states
-from dlm.client.session.core.record import Record
+from dlm.client.session.core.lock_record import Record
 from dlm.client.session.janitor import janitor
 from dlm.client.session.keeping import verdicts
+from dlm.client.session.with_blocks import sweep_blocks
 from tests.dlm.client.fakes import InThread
 from tests.dlm.client.loop_fake import opened
 from tests.in_loop import in_loop, turns

@@ -6,7 +6,7 @@ import pytest
 
 from dlm.client.session import any_handle
 from dlm.client.session.core.kept import Kept
-from dlm.client.session.core.record import Record
+from dlm.client.session.core.lock_record import Record
 from dlm.client.session.deadline import Deadline
 from tests.dlm.client.loop_fake import opened
 from tests.dlm.keeping import KeepStage

@@ -4,7 +4,7 @@ import gc
 
 import pytest
 
-from dlm.client.session import replies
+from dlm.client.session import refusals
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
 
 
@@ -96,7 +96,7 @@ def test_a_suspension_is_logged_only_if_the_lock_ends_in_it(stage, caplog):
     assert not lines(caplog)
     stage.call(holder, held.release)
     stage.until(lambda: lines(caplog))
-    assert replies.LOST_TEXT["lease"] in lines(caplog)[0]
+    assert refusals.LOST_TEXT["lease"] in lines(caplog)[0]
 
 
 def test_a_program_that_was_too_slow_is_not_told_that_the_daemon_has_gone(stage, caplog):

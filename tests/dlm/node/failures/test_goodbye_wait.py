@@ -11,7 +11,7 @@ from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
 from tests.lab.locks.programs.beliefs import would_be_valid
 from tests.lab.ring.mutants import FIRST
 from tests.mutation import fails_with, reverted
-from vsync.testing.events import Noted
+from vsync.testing.observations import Noted
 
 WAIT_S = KEEP_TIMES * KEEP_S
 

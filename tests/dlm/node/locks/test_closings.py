@@ -7,11 +7,11 @@ from collections.abc import Iterator
 import pytest
 
 from dlm.protocol.modes import EX, NL, PR
-from dlm.table import budget
-from dlm.table.budget import ITEM_COST, UNLIMITED, BackgroundJobs
+from dlm.table import turn_budget
 from dlm.table.messages import Kind, decode, key_of
 from dlm.table.names.packing import contents
 from dlm.table.table import Table
+from dlm.table.turn_budget import ITEM_COST, UNLIMITED, BackgroundJobs
 from tests.dlm.bus import LEASE, Bus
 from tests.dlm.forms import share
 from vsync.service import Credentials
@@ -22,7 +22,7 @@ MANY = 95
 
 @pytest.fixture(autouse=True)
 def short_turns(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("dlm.table.budget.TURN_BUDGET", SOME * ITEM_COST)
+    monkeypatch.setattr("dlm.table.turn_budget.TURN_BUDGET", SOME * ITEM_COST)
 
 
 def locks_of(table: Table, node: int) -> int:
@@ -110,7 +110,7 @@ def test_a_session_with_few_locks_ends_at_once() -> None:
 
 
 def test_end_messages_have_so_many_locks(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("dlm.table.budget.TURN_BUDGET", 1000 * ITEM_COST)
+    monkeypatch.setattr("dlm.table.turn_budget.TURN_BUDGET", 1000 * ITEM_COST)
     monkeypatch.setattr("dlm.node.locks.closings.END_BATCH", SOME)
     bus = holding()
     bus.close(1)
@@ -211,7 +211,7 @@ def test_a_deferred_multilock_is_not_answered_while_its_session_is_being_closed(
     bus.run()
     assert bus.result(rid) is None  # it waits for the leases of node 3
     service = bus[1].service
-    monkeypatch.setattr(budget, "TURN_BUDGET", 1)
+    monkeypatch.setattr(turn_budget, "TURN_BUDGET", 1)
     bus.close(1)
     assert service.sessions.counts.total == 2
     monkeypatch.undo()
@@ -275,7 +275,7 @@ def small_window(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.usefixtures("small_window")
 @pytest.mark.parametrize("turn", [SOME, 3 * SOME])
 def test_a_session_does_not_wait_for_all_locks_of_a_larger_one(turn: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("dlm.table.budget.TURN_BUDGET", turn * ITEM_COST)
+    monkeypatch.setattr("dlm.table.turn_budget.TURN_BUDGET", turn * ITEM_COST)
     bus = Bus()
     readers(bus, {10: 6 * SOME, 11: SOME - 1})
     bus.close(1, 10)

@@ -52,7 +52,7 @@ def test_who_is_being_closed_counts_until_it_has_gone(monkeypatch: pytest.Monkey
     for _ in range(10):
         bus.lock(1, b"a", NL)
         bus.run()
-    monkeypatch.setattr("dlm.table.budget.TURN_BUDGET", 1)
+    monkeypatch.setattr("dlm.table.turn_budget.TURN_BUDGET", 1)
     bus.close(1)  # one lock goes at once
     assert bus.granted(bus.lock(1, b"a", NL, session=2)[0])
     assert bus.result(bus.lock(1, b"a", NL, session=2)[0]) == "too_many"

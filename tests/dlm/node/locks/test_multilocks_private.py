@@ -14,7 +14,7 @@ from dlm.protocol.modes import NL, PR
 from dlm.table import multilock as multi
 from dlm.table.constants import OPERATION_BLOCK
 from dlm.table.copies.outbox import Outbox
-from dlm.table.deadlocks.search import Graph
+from dlm.table.deadlocks.cycles import Graph
 from dlm.table.messages import Kind, key_of
 from dlm.table.table import Effects, ReviewName, Table
 from tests.dlm.bus import LEASE, MS, Bus

@@ -13,7 +13,7 @@ from dlm.node.locks.parked_locks import ParkedLocks
 from dlm.node.node import LockNode
 from dlm.protocol.modes import CR, EX, NL, PR, PW
 from dlm.table.copies.outbox import Outbox
-from dlm.table.copies.replica import Replica
+from dlm.table.copies.table_copy import Replica
 from dlm.table.failures import Failures
 from dlm.table.grants.lock import NOBODY, Keeping, Lock, State
 from dlm.table.grants.lock_counts import UNITS

@@ -3,7 +3,7 @@
 import pytest
 
 from dlm.protocol.modes import EX
-from dlm.table.budget import ITEM_COST
+from dlm.table.turn_budget import ITEM_COST
 from tests.dlm.bus import LEASE, Bus
 from tests.dlm.told import Told
 
@@ -51,7 +51,7 @@ def test_other_numbers_and_sessions_are_apart():
 
 
 def test_a_grant_may_be_due_while_its_session_is_being_closed(monkeypatch):
-    monkeypatch.setattr("dlm.table.budget.TURN_BUDGET", 2 * ITEM_COST)
+    monkeypatch.setattr("dlm.table.turn_budget.TURN_BUDGET", 2 * ITEM_COST)
     bus = Told({0: {"default": {"answer": "stable"}}})
     _, h = bus.lock(1, NAMES[0])
     for number in range(20):

@@ -10,11 +10,11 @@ import pytest
 from dlm.node.locks.handles import Handle, Request
 from dlm.node.locks.request_timeouts import LOOKED_AT, MET, SLACK, Timeouts
 from dlm.protocol.modes import DEMOTED, EX, NL, PR, PW, TIMEOUT
-from dlm.table.budget import ITEM_COST
 from dlm.table.grants.conversions import convert
 from dlm.table.grants.lock import EffectKind, State
 from dlm.table.grants.resource import Context, Effect, Lock, Resource
 from dlm.table.messages import Kind, decode
+from dlm.table.turn_budget import ITEM_COST
 from tests.dlm.bus import LEASE, MS, Bus
 
 SECOND = 1000 * MS
@@ -98,7 +98,7 @@ class TestTimers:
         assert due(timers, 10 * MET) == handles[-1:]
 
     def test_so_many_give_up_in_a_turn(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        monkeypatch.setattr("dlm.table.budget.TURN_BUDGET", 10 * ITEM_COST)
+        monkeypatch.setattr("dlm.table.turn_budget.TURN_BUDGET", 10 * ITEM_COST)
         bus = Bus()
         bus.lock(1, b"R", EX)
         bus.run()

@@ -10,7 +10,7 @@ from dlm.table.copies.keep_time import KeepTime
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
 from tests.mutation import fails_with, reverted
 from vsync.core import saved_state
-from vsync.testing.events import Noted
+from vsync.testing.observations import Noted
 
 
 def absent_holder(stage):

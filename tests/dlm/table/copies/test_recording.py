@@ -10,10 +10,10 @@ import pytest
 
 from dlm.protocol.modes import CR, EX, NL, PR
 from dlm.table import constants
-from dlm.table.budget import ITEM_COST
 from dlm.table.copies.recording import Replay, frame, header, read
 from dlm.table.names.directory import DirectoryEntry
 from dlm.table.table import Table
+from dlm.table.turn_budget import ITEM_COST
 from tests.dlm.bus import Bus
 from tests.dlm.replaying import replayed
 from vsync.errors import RecordingError
@@ -202,7 +202,7 @@ class TestPace:
 
     @pytest.fixture(autouse=True)
     def short_turns(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        monkeypatch.setattr("dlm.table.budget.TURN_BUDGET", self.SOME * ITEM_COST)
+        monkeypatch.setattr("dlm.table.turn_budget.TURN_BUDGET", self.SOME * ITEM_COST)
         monkeypatch.setattr("dlm.node.inspection.recording.PIECE", 200)
 
     def populated(self) -> Bus:

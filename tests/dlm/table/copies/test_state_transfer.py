@@ -8,7 +8,6 @@ import msgpack
 import pytest
 
 from dlm.protocol.modes import EX, NL, PR
-from dlm.table.budget import ITEM_COST, UNLIMITED
 from dlm.table.copies import state_transfer as transfer
 from dlm.table.copies.catch_up import ReplayLog
 from dlm.table.copies.state_transfer import READ, STEP, STEP_US, WINDOW, Donor, Joiner
@@ -16,6 +15,7 @@ from dlm.table.copies.stored_facts import load_names
 from dlm.table.messages import Kind, Message, decode, encode, key_of
 from dlm.table.names.directory import Placement
 from dlm.table.table import Table
+from dlm.table.turn_budget import ITEM_COST, UNLIMITED
 from tests.dlm.bus import LEASE, MS, Bus
 from vsync.types.views import RingId
 
@@ -294,7 +294,7 @@ class TestPace:
         assert joiner.table.encode() == table.encode()
 
     def test_a_node_that_joins_goes_on_between_names(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        monkeypatch.setattr("dlm.table.budget.TURN_BUDGET", 2 * ITEM_COST)
+        monkeypatch.setattr("dlm.table.turn_budget.TURN_BUDGET", 2 * ITEM_COST)
         bus = populated()
         bus.boot(3)
         bus.view([1, 2, 3])
@@ -310,7 +310,7 @@ class TestPace:
         bus.check_at_rest()
 
     def test_the_log_is_applied_in_pieces(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        monkeypatch.setattr("dlm.table.budget.TURN_BUDGET", 5 * ITEM_COST)
+        monkeypatch.setattr("dlm.table.turn_budget.TURN_BUDGET", 5 * ITEM_COST)
         bus = populated()
         bus.boot(3)
         bus.view([1, 2, 3])

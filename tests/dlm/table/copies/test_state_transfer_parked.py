@@ -3,11 +3,11 @@
 import pytest
 
 from dlm.node.locks.parked_locks import ParkedLocks
-from dlm.table.budget import ITEM_COST, UNLIMITED
 from dlm.table.copies.catch_up import ReplayLog
 from dlm.table.copies.state_transfer import Donor, Joiner
 from dlm.table.messages import decode
 from dlm.table.snapshot import Damage
+from dlm.table.turn_budget import ITEM_COST, UNLIMITED
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
 from tests.mutation import fails_with, reverted
 

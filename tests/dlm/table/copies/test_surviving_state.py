@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from dlm.protocol.modes import EX, NL, PR
-from dlm.table.budget import ITEM_COST
 from dlm.table.copies.lease import stretched
 from dlm.table.copies.surviving_state import StateSummary, decide_view
 from dlm.table.messages import Kind, key_of
+from dlm.table.turn_budget import ITEM_COST
 from tests.dlm.bus import LEASE, MS, Bus
 from vsync.types.views import NO_RING, Entry, Member, QuorumResult, RingId, View
 

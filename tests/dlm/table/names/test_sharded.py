@@ -13,9 +13,9 @@ import pytest
 
 from dlm.protocol.modes import NL
 from dlm.table import invariants, snapshot
-from dlm.table.budget import ITEM_COST
 from dlm.table.names import sharded
 from dlm.table.names.sharded import ShardedDict
+from dlm.table.turn_budget import ITEM_COST
 from tests.dlm import crowded
 
 SHARD = 8

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from random import Random
 
-from dlm.table.copies.replica import NUMBERS_LIMIT
+from dlm.table.copies.table_copy import NUMBERS_LIMIT
 from tests.lab.lock_bench.pairs import ENTITIES
 from tests.lab.lock_bench.simulated.lab import MS, Lab, S
 from tests.lab.lock_bench.simulated.program import Grant, Program

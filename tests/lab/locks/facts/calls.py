@@ -16,7 +16,7 @@ from typing import Any
 
 from dlm import errors
 from dlm.client.aio.held import AsyncHeld
-from dlm.client.session import replies
+from dlm.client.session import refusals
 from dlm.client.session.flows import Flow
 from dlm.recipes.pins import accept_loss, write_and_release
 from dlm.types.locks import Mode
@@ -129,7 +129,7 @@ class Call:
             held.check()
             reply = held._session.request("pin", {"h": held.serial, "on": on})
             await self._program.process.wait(reply.done, None, reply)
-            if replies.result(reply, held.name)["pinned"] == on:
+            if refusals.result(reply, held.name)["pinned"] == on:
                 return
             await self._program.process.sleep(self._lease // 8)
 

@@ -24,7 +24,7 @@ _SHORT: Budgets = {
     "vsync.store.store.STALL_US": 200_000,
     "vsync.services.nodes.DISK_PATIENCE_US": 300_000,
 }
-_SHRUNK = ("dlm.table.facts.", "dlm.table.budget.", "dlm.table.copies.backlog.", "dlm.table.names.packing.",
+_SHRUNK = ("dlm.table.facts.", "dlm.table.turn_budget.", "dlm.table.copies.backlog.", "dlm.table.names.packing.",
            "dlm.table.constants.VACANT", "dlm.table.constants.DEMOTE", "dlm.table.copies.state_transfer.CHUNK",
            "vsync.store.store.LISTEN")  # fmt: skip
 

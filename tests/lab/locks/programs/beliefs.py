@@ -6,7 +6,7 @@ from copy import copy
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
-from dlm.client.session.core.record import Record
+from dlm.client.session.core.lock_record import Record
 from dlm.client.session.core.states import GRANTED
 from dlm.client.session.handle import LockHandle
 from tests.lab.locks.programs.late.looks import Looks

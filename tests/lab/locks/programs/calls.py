@@ -18,7 +18,7 @@ from dlm.client.aio.held import AsyncHandle, AsyncHeld
 from dlm.client.aio.lock import AsyncLock
 from dlm.client.aio.recipes import AsyncElection, AsyncPermit, AsyncTerm
 from dlm.client.session.core.lock_cache import MODES as CACHED
-from dlm.client.session.core.record import WRITERS
+from dlm.client.session.core.lock_record import WRITERS
 from dlm.client.session.flows import Flow
 from dlm.client.session.handle import LockHandle
 from dlm.protocol.modes import QUECVT_FROM, is_down

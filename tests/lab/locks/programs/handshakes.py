@@ -11,7 +11,7 @@ from itertools import count
 
 from tests.lab.locks.programs.door import Door
 from tests.lab.locks.programs.process import SECOND, Process
-from vsync.ipc.remote.admission import LISTENER, TICK_US, Admission
+from vsync.ipc.remote.handshakes import LISTENER, TICK_US, Admission
 from vsync.ipc.reply import Signal
 
 STEPS = 2  #: The node answers the client's first message, and verifies its second one.

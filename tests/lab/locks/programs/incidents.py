@@ -11,7 +11,7 @@ from itertools import permutations
 from typing import TYPE_CHECKING, Any
 
 from tests.lab.locks.table_watch import Entered
-from vsync.testing.events import Crashed, Started, Viewed
+from vsync.testing.observations import Crashed, Started, Viewed
 
 if TYPE_CHECKING:
     from tests.lab.locks.programs.plugin import Programs

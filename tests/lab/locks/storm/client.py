@@ -22,7 +22,7 @@ from types import FrameType
 from typing import Any, NamedTuple
 
 import dlm
-from dlm.client.session.core.record import WRITERS
+from dlm.client.session.core.lock_record import WRITERS
 from tests.lab.locks.calls import BUSY, PASSING, Notebook, Result, Verb, What
 from tests.lab.locks.storm.losses import KEPT, MOVED
 from tests.lab.locks.storm.registers import (

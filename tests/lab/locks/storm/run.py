@@ -33,7 +33,7 @@ from tests.lab.ring.corosync_cluster import CorosyncCluster
 from tests.lab.ring.network_namespaces import NetnsCluster
 from vsync.errors import VsyncError
 from vsync.helpers.clock import boot_us
-from vsync.ring.roll_call.pace import pace_of
+from vsync.ring.roll_call.times import pace_of
 from vsync.testing.local_cluster import KEEP_LEASES, LocalCluster, LocalNode, start_child
 from vsync.types.timing import Timing
 

@@ -24,7 +24,7 @@ Budgets = Mapping[str, Value]
 
 TINY: dict[str, tuple[Value, ...]] = {
     # work in portions
-    "dlm.table.budget.TURN_BUDGET": (16, 16, 48),
+    "dlm.table.turn_budget.TURN_BUDGET": (16, 16, 48),
     "dlm.table.copies.backlog.PORTION": (1, 16, 200),
     "dlm.node.node._EFFECTS_AT_ONCE": (1, 2),
     "dlm.node.locks.closings.END_BATCH": (1, 2),
@@ -102,11 +102,11 @@ TINY: dict[str, tuple[Value, ...]] = {
     "dlm.node.requests.longest_waits.LOOKS": (1, 2),
     "dlm.node.requests.longest_waits.ROWS": (1,),
     # overload
-    "vsync.core.admission.LEAST": (1, 2, 4),
-    "vsync.core.admission.LEAST_WINDOW": (1,),
-    "vsync.core.admission.MOST_WINDOW": (1, 2),
-    "vsync.core.admission.RECENT_US": (1_000,),
-    "dlm.client.session.core.window.FIRST_SIZE": (0, 1),
+    "vsync.core.overload.LEAST": (1, 2, 4),
+    "vsync.core.overload.LEAST_WINDOW": (1,),
+    "vsync.core.overload.MOST_WINDOW": (1, 2),
+    "vsync.core.overload.RECENT_US": (1_000,),
+    "dlm.client.session.core.request_window.FIRST_SIZE": (0, 1),
     # shares of users
     "dlm.table.constants.MAX_SPACES": (3, 4),
     "dlm.table.constants.MAX_PER_USER": (1,),
@@ -127,8 +127,8 @@ TINY: dict[str, tuple[Value, ...]] = {
     "dlm.protocol.restart_limits.MAX_REMOTE_HOLDERS": (0,),
     "dlm.protocol.restart_limits.RESUMED_PER_S": (1,),
     # handshakes
-    "vsync.ipc.remote.admission.MAX_PENDING": (2, 4),
-    "vsync.ipc.remote.admission.PRIORITY_STEPS": (1,),
+    "vsync.ipc.remote.handshakes.MAX_PENDING": (2, 4),
+    "vsync.ipc.remote.handshakes.PRIORITY_STEPS": (1,),
     # a stop of all nodes
     "dlm.node.restarts.pause.SETTLING": (1 / 12, 1 / 3),
     "dlm.table.copies.saved_table._READ_BYTES": (16, 100),
@@ -166,9 +166,9 @@ SHORT_PAUSES: Budgets = {
     "dlm.client.session.core.dialer.RETRY_S": 0.025,
     "dlm.client.session.core.dialer.LONGEST_RETRY_S": 0.15,
     "dlm.client.session.keeping.moves.LONGEST_PAUSE_S": 0.04,
-    "vsync.ipc.remote.admission.TICK_US": 7_500,
-    "vsync.ipc.remote.admission.BUDGET_US": 1_500,
-    "vsync.ipc.remote.admission.ANSWER_US": 37_500,
+    "vsync.ipc.remote.handshakes.TICK_US": 7_500,
+    "vsync.ipc.remote.handshakes.BUDGET_US": 1_500,
+    "vsync.ipc.remote.handshakes.ANSWER_US": 37_500,
 }
 
 

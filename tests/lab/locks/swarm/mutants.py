@@ -18,9 +18,9 @@ from dlm.client.session.core.kept import Kept
 from dlm.client.session.handle import LockHandle
 from dlm.client.session.keeping.keeps import Keeps
 from dlm.client.session.keeping.moves import Moves
+from dlm.node.failures.failed_nodes import FailureRecovery
 from dlm.node.failures.goodbye_wait import GoodbyeWait
 from dlm.node.failures.node_fencing import Fencing
-from dlm.node.failures.recovery import FailureRecovery
 from dlm.node.hold_limits import HoldLimits
 from dlm.node.locks import deferred_replies
 from dlm.node.locks.kept_locks import KeptLocks
@@ -40,7 +40,7 @@ from dlm.node.transitions import Transitions
 from dlm.table.copies import saved_table, surviving_state
 from dlm.table.copies.former_holders import FormerHolders
 from dlm.table.copies.keep_time import KeepTime
-from dlm.table.copies.replica import Replica
+from dlm.table.copies.table_copy import Replica
 from dlm.table.failures import Failures
 from dlm.table.state import TableState
 from dlm.table.table import Table

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dlm.client.session.any_handle import AnyHandle
 from dlm.client.session.core import states
 from dlm.client.session.core.kept import Kept
-from dlm.client.session.core.record import Record
+from dlm.client.session.core.lock_record import Record
 from dlm.client.session.handle import LockHandle
 from dlm.client.session.keeping import keeps, verdicts
 from dlm.client.session.keeping.keeps import Keeps

@@ -44,7 +44,7 @@ from tests.lab.locks.workload import LockPlugin
 from tests.lab.ring.simulator.cluster import SimCluster
 from tests.lab.ring.simulator.host import SimNode
 from vsync.service import Service
-from vsync.testing.events import Noted
+from vsync.testing.observations import Noted
 from vsync.testing.violation import Violation
 from vsync.types.views import ClusterConfig
 

@@ -16,7 +16,7 @@ from tests.lab.ring.autopilot.world import World
 from tests.lab.ring.simulator.options import SECOND
 from vsync.cluster.keystore.contents import KeyStore
 from vsync.cluster.keystore.wishes import Wishes
-from vsync.cluster.seeds.runtime import ID_BYTES, HostRuntime
+from vsync.cluster.seeds.environment import ID_BYTES, HostRuntime
 from vsync.cluster.seeds.supervisor import Supervisor
 from vsync.config.file import Site
 from vsync.errors import NotConnected

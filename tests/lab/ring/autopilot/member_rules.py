@@ -13,7 +13,7 @@ from tests.lab.ring.autopilot.vote_rules import VoteRules
 from vsync.cluster.keystore.autopilot import Identity
 from vsync.cluster.keystore.folder import StoredNode
 from vsync.cluster.management.changes import Draft
-from vsync.testing.events import Viewed
+from vsync.testing.observations import Viewed
 from vsync.testing.violation import Violation
 from vsync.transport.cluster_key import ClusterKey
 from vsync.types.node_list import NodeList

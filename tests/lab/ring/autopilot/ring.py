@@ -19,7 +19,7 @@ from vsync.cluster.keystore.folder import StoredNode
 from vsync.core.core import Core
 from vsync.ipc.reply import Signal
 from vsync.ring.outputs import Persist, SendOnce, UpdatePeers
-from vsync.testing.events import Viewed
+from vsync.testing.observations import Viewed
 from vsync.types.views import ClusterConfig, Member
 
 if TYPE_CHECKING:

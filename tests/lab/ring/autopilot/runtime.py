@@ -12,9 +12,9 @@ from tests.lab.ring.autopilot.tasks import Process, Thread, Wait
 from tests.lab.ring.simulator.options import SECOND
 from vsync.cluster.keystore.contents import VERSION
 from vsync.cluster.management import messages
-from vsync.cluster.management.autopilot.runtime import Answer, Flow, Runtime
-from vsync.cluster.management.calls import CONNECT_S
+from vsync.cluster.management.autopilot.environment import Answer, Flow, Runtime
 from vsync.cluster.management.messages import SEEKER_VERBS, Request
+from vsync.cluster.management.port_calls import CONNECT_S
 from vsync.errors import RequestFailed
 from vsync.ipc.reply import Signal
 from vsync.transport.cluster_key import ClusterKey

@@ -6,7 +6,7 @@ from collections import defaultdict
 from collections.abc import Iterable
 
 from tests.lab.ring.simulator.cluster import SimCluster
-from vsync.testing.events import Crashed
+from vsync.testing.observations import Crashed
 
 RECOVERY = 2  #: token timeouts without a fault, after which a node is healthy
 LEAST_LEASE = 2  #: token timeouts

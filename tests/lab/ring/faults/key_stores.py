@@ -20,8 +20,8 @@ from tests.lab.ring.simulator.host import SESSION, SimNode
 from tests.lab.ring.simulator.options import Options
 from tests.lab.ring.simulator.plugin import Plugin
 from vsync.cluster.keystore.contents import Invited, KeyStore
-from vsync.cluster.management.admission import admit
 from vsync.cluster.management.changes import Draft
+from vsync.cluster.management.invited_hosts import admit
 from vsync.cluster.management.own_node import Standing
 from vsync.errors import RequestFailed
 from vsync.quorum.due_votes import next_vote, still_due

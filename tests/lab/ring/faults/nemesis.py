@@ -15,7 +15,7 @@ from tests.lab.ring.frame_faults import Cell, Rule, draw_rule
 from tests.lab.ring.simulator.cluster import SimCluster
 from tests.lab.ring.simulator.host import SimNode
 from vsync.ring.state_record import StateRecord
-from vsync.testing.events import Crashed
+from vsync.testing.observations import Crashed
 from vsync.types.views import MAX_MESSAGE, RingId
 
 PIECES = (1.5, 2.0, 3.7, 5.0, 30.0)  #: packets that a large message takes: 30 are more than a visit may send

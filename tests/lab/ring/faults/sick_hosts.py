@@ -11,7 +11,7 @@ from random import Random
 from tests.lab.ring.simulator.cluster import SimCluster
 from tests.lab.ring.simulator.host import SESSION, SimNode
 from tests.lab.ring.simulator.sick_ports import PortFault
-from vsync.testing.events import Noted
+from vsync.testing.observations import Noted
 
 Steps = Iterator[int]  #: yields how many µs it waits
 LONGEST_OUTAGE = 1.5  #: token timeouts

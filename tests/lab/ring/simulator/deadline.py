@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from vsync.ring.roll_call.pace import pace_of
+from vsync.ring.roll_call.times import pace_of
 
 if TYPE_CHECKING:
     from tests.lab.ring.simulator.cluster import SimCluster

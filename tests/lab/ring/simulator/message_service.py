@@ -14,7 +14,7 @@ from typing import Any
 from tests.lab.ring.trace import Sent, Withdrawn
 from vsync.errors import Backpressure
 from vsync.service import Service
-from vsync.testing.events import Delivered, Viewed
+from vsync.testing.observations import Delivered, Viewed
 from vsync.types.views import Member, View
 
 TAG = 250  #: the recorder's tag in ordered payloads

@@ -13,7 +13,7 @@ from tests.lab.ring.mutants import FIRST, Mutant
 from tests.lab.ring.states.seeds import run_seed
 from tests.lab.ring.tools.mutant_rates import print_rates
 from vsync.replicas.applier import Applier
-from vsync.replicas.outbox import Outbox
+from vsync.replicas.own_calls import Outbox
 from vsync.services.states import start
 from vsync.services.states.catalog import Catalog
 from vsync.services.states.log import Log

@@ -17,8 +17,8 @@ from tests.lab.ring.states.runtime import SimRuntime
 from vsync.client.membership import Membership
 from vsync.errors import Diverged, NotConnected, NotMember, RequestFailed, ResultLost, StateLost
 from vsync.ipc.reply import Reply
-from vsync.replicas.driver.calls import Options
 from vsync.replicas.driver.flows import Driver
+from vsync.replicas.driver.steps import Options
 from vsync.testing.violation import Violation
 
 if TYPE_CHECKING:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from vsync.client.inbox import Inbox
 from vsync.ipc.reply import Signal
-from vsync.replicas.driver.runtime import Event, Runtime
+from vsync.replicas.driver.environment import Event, Runtime
 from vsync.testing.scheduler import Scheduler
 
 if TYPE_CHECKING:

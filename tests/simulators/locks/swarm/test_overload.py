@@ -69,7 +69,7 @@ def test_the_allowance_grows_although_the_network_is_slow():
     plan, hop = steady_burst(CpuOptions(SCALE, 0.3), programs=1, has_window=False, load=1, seconds=1), 25_000
     outcome = run_plan(replace(plan, ring=replace(plan.ring, links=LinkOptions(hop, hop))))
     rotations = 2 * SECOND // (len(NODES) * hop)  # until the last timeout
-    assert outcome.granted > 3 * rotations * SCALED["vsync.core.admission.LEAST"]
+    assert outcome.granted > 3 * rotations * SCALED["vsync.core.overload.LEAST"]
     assert not outcome.rule, outcome.text
 
 

@@ -8,7 +8,7 @@ import pytest
 from tests.vsync.key_stores import STORED, WITH_AUTOPILOT, managed_list, standing
 from vsync.cluster.keystore.folder import Folder
 from vsync.cluster.management.adoption import first_store
-from vsync.cluster.management.autopilot import runtime
+from vsync.cluster.management.autopilot import environment
 from vsync.cluster.management.on_demand import OnDemand
 from vsync.quorum.due_votes import Due
 from vsync.quorum.node_changes import Change
@@ -35,7 +35,7 @@ def test_a_view_that_the_follower_misses_restarts_the_time_until_a_removal(tmp_p
     nodes, on_demand = managed_list(1, 1, 1, 1), management_of(tmp_path, STORE)
 
     def set_clock(ms):
-        monkeypatch.setattr(runtime, "boot_us", lambda: 1000 * ms)
+        monkeypatch.setattr(environment, "boot_us", lambda: 1000 * ms)
 
     def change_at(ms):
         set_clock(ms)

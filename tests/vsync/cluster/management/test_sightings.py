@@ -49,7 +49,7 @@ def test_a_host_without_a_node_is_told_from_a_node():
 
 @pytest.mark.parametrize(("listens", "seen"), [(True, "stalled"), (False, "closed")])
 def test_a_port_that_accepts_connections_without_serving_them_is_a_paused_daemon(monkeypatch, listens, seen):
-    monkeypatch.setattr("vsync.cluster.management.calls.CONNECT_S", 0.3)
+    monkeypatch.setattr("vsync.cluster.management.port_calls.CONNECT_S", 0.3)
     with socket.socket() as port:
         port.bind(("127.0.0.1", 0))
         if listens:

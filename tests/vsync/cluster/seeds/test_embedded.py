@@ -143,7 +143,7 @@ def test_a_start_that_has_timed_out_names_the_silent_seed_and_can_be_repeated(tm
 @pytest.mark.timing
 @pytest.mark.long
 def test_a_failed_start_does_not_wait_for_a_seed_that_hangs(tmp_path, monkeypatch):
-    monkeypatch.setattr("vsync.cluster.management.calls.CONNECT_S", 60)
+    monkeypatch.setattr("vsync.cluster.management.port_calls.CONNECT_S", 60)
     monkeypatch.setattr(search, "ROUND_S", 60)
     seed = new_address()
     with socket.create_server(host_and_port(join_address(seed))):

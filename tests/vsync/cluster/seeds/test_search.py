@@ -17,7 +17,7 @@ from vsync.cluster.management.certificates import seeker_secret
 from vsync.cluster.management.messages import Request
 from vsync.cluster.seeds import search
 from vsync.cluster.seeds.disk import Disk
-from vsync.cluster.seeds.runtime import HostRuntime
+from vsync.cluster.seeds.environment import HostRuntime
 from vsync.config.file import Site, load_site
 from vsync.errors import RequestFailed
 from vsync.ipc.reply import Reply, run_blocking
@@ -46,7 +46,7 @@ def test_a_retired_node_joins_again_although_its_seeds_are_too_slow_for_a_restar
         terms = terms_of("c", site.transport.kind, site.transport.mtu)
         return encode(Running(terms, old.store.cluster, (1, 0), verdict, replace(node_list, version=8)))
 
-    monkeypatch.setattr("vsync.cluster.management.autopilot.runtime.call", slow_member)
+    monkeypatch.setattr("vsync.cluster.management.autopilot.environment.call", slow_member)
     monkeypatch.setattr(search, "RESTART_ROUND_S", 0)
     wishes = Wishes((MEMBER,), ClusterKey.generate(), name="own")
     host = search.Search(disk, site, lambda: wishes, Reply(), HostRuntime())

@@ -6,8 +6,8 @@ import pytest
 
 from tests.vsync.ipc.remote.ports import Port, step
 from tests.waiting import until
-from vsync.ipc.remote import admission, door
-from vsync.ipc.remote.admission import MAX_PENDING
+from vsync.ipc.remote import door, handshakes
+from vsync.ipc.remote.handshakes import MAX_PENDING
 from vsync.ipc.remote.tls import client_context
 
 
@@ -57,8 +57,8 @@ def test_peers_that_send_byte_by_byte_keep_nobody_out(port, files):
 
 
 def test_new_connections_displace_slow_peers_but_wait_for_answered_handshakes(port, files, monkeypatch):
-    monkeypatch.setattr(admission, "MAX_PENDING", 2)
-    monkeypatch.setattr(admission, "ANSWER_US", 10**9)
+    monkeypatch.setattr(handshakes, "MAX_PENDING", 2)
+    monkeypatch.setattr(handshakes, "ANSWER_US", 10**9)
     port.connect().send(b"\x16")
     context = client_context(str(files[1]))
     clients = [port.connect(context) for _ in range(3)]

@@ -10,7 +10,7 @@ import pytest
 from tests.vsync.bare_sessions import HELLO
 from vsync.helpers.clock import boot_us
 from vsync.ipc.framing import Decoder, encode
-from vsync.ipc.remote.admission import TICK_US
+from vsync.ipc.remote.handshakes import TICK_US
 from vsync.ipc.remote.key_list import read_key_list
 from vsync.ipc.remote.lease import Answer
 from vsync.ipc.remote.server import RemoteServer

@@ -12,7 +12,7 @@ from tests.vsync.ipc.remote.ports import LONG_S, Port, step
 from tests.vsync.ipc.sigpipe import no_sigpipe, refuse_writes
 from tests.vsync.key_stores import KEY
 from vsync import NotConnected, RequestFailed
-from vsync.cluster.management import calls, messages
+from vsync.cluster.management import messages, port_calls
 from vsync.cluster.management.certificates import caller_context, port_context
 from vsync.cluster.management.port import _Listener
 from vsync.ipc.remote import dial
@@ -95,7 +95,7 @@ def test_a_handshake_with_a_client_that_has_gone(files):
 
 def test_a_call_at_a_join_port_that_has_gone(broken_connections):
     with no_sigpipe(), pytest.raises(RequestFailed):
-        calls.certificate_at(f"127.0.0.1:{broken_connections[1] - 3}")
+        port_calls.certificate_at(f"127.0.0.1:{broken_connections[1] - 3}")
 
 
 def test_a_join_port_whose_caller_has_gone():

@@ -184,7 +184,7 @@ def test_closing_a_client_of_a_thread_node_stops_its_replicas(node):
 @pytest.mark.parametrize("closes", [True, False], ids=["closed", "never closed"])
 def test_a_shutdown_ends_although_the_node_does_not_answer(node, monkeypatch, closes):
     monkeypatch.setattr(flows, "FINISH_S", 0.05)
-    monkeypatch.setattr("vsync.replicas.driver.calls.FINISH_S", 0.2)
+    monkeypatch.setattr("vsync.replicas.driver.steps.FINISH_S", 0.2)
 
     async def main():
         shared = await AsyncReplicatedDict(node, "d").open()

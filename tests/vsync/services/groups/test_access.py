@@ -16,8 +16,8 @@ from vsync.config.groups import read_groups
 from vsync.config.table import Section
 from vsync.errors import ConfigError, NotMember, RequestFailed
 from vsync.service import Credentials
-from vsync.services.groups import clients, listing
-from vsync.transport.memory import MemoryHub
+from vsync.services.groups import listing, local_members
+from vsync.transport.in_memory import MemoryHub
 from vsync.types.limits import Limit
 
 ROOT, ANN, COLLEAGUE, STRANGER = 2, 3, 4, 5  # sessions
@@ -169,8 +169,8 @@ def test_mistakes_in_the_configuration_are_named(table, text):
 
 @pytest.mark.parametrize(("verb", "undo"), [("join", "leave"), ("watch", "unwatch")])
 def test_each_user_has_a_share(monkeypatch, verb, undo):
-    monkeypatch.setattr(clients, "GROUPS", Limit("bytes", 20, 30))  # a membership takes 10 here
-    monkeypatch.setattr(clients, "WATCHES", Limit("watches", 2, 3))
+    monkeypatch.setattr(local_members, "GROUPS", Limit("bytes", 20, 30))  # a membership takes 10 here
+    monkeypatch.setattr(local_members, "WATCHES", Limit("watches", 2, 3))
     bus, one, _ = two_nodes()
 
     def refused(session, groups):

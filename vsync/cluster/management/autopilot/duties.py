@@ -11,12 +11,12 @@ from typing import Any, NamedTuple
 from vsync.cluster.keystore.autopilot import Autopilot, Identity
 from vsync.cluster.keystore.contents import KeyStore
 from vsync.cluster.keystore.folder import StoredNode
-from vsync.cluster.management.admission import invited
 from vsync.cluster.management.autopilot import greetings, non_voters, rules, votes
+from vsync.cluster.management.autopilot.environment import Runtime
 from vsync.cluster.management.autopilot.greetings import Running, Verdict, terms_of
-from vsync.cluster.management.autopilot.runtime import Runtime
 from vsync.cluster.management.certificates import seeker_secret
 from vsync.cluster.management.changes import PASSING, Changes, Draft, keep_trying
+from vsync.cluster.management.invited_hosts import invited
 from vsync.cluster.management.local_store import LocalStore
 from vsync.cluster.management.own_node import OwnNode, Standing
 from vsync.errors import RequestFailed

@@ -15,10 +15,10 @@ from typing import Any
 
 from vsync.cluster.keystore.autopilot import Autopilot, Identity, Stopping
 from vsync.cluster.keystore.contents import Invited, KeyStore
-from vsync.cluster.management.admission import admit, check_quorum_lasts, invited
 from vsync.cluster.management.autopilot import non_voters
 from vsync.cluster.management.autopilot.greetings import Verdict
 from vsync.cluster.management.changes import Draft
+from vsync.cluster.management.invited_hosts import admit, check_quorum_lasts, invited
 from vsync.cluster.management.own_node import Standing
 from vsync.errors import RequestFailed
 from vsync.quorum.due_votes import Due

@@ -8,7 +8,7 @@ import pytest
 
 import dlm
 from dlm import Mode
-from dlm.client.session.core.record import Record
+from dlm.client.session.core.lock_record import Record
 from tests.dlm.client.loop_fake import LoopFake, opened
 from tests.in_loop import in_loop, soon, turns
 from tests.waiting import until

@@ -11,7 +11,7 @@ from contextvars import Context, copy_context
 import pytest
 
 import dlm
-from dlm.client.session import blocks
+from dlm.client.session import with_blocks
 from dlm.client.session.owners.callers import Caller
 from dlm.recipes.lock_object import LockObject
 from dlm.recipes.reentrant import ReentrantBase, _Hold
@@ -29,7 +29,7 @@ from tests.waiting import until
 
 both_kinds = pytest.mark.parametrize("reentrant", [False, True])
 FAILURES = (AssertionError, pytest.fail.Exception, dlm.DLMError)
-UNKNOWN_ENTRY = reverted(blocks.pop_entry, "expected[0] if expected", "None if expected")
+UNKNOWN_ENTRY = reverted(with_blocks.pop_entry, "expected[0] if expected", "None if expected")
 
 
 def with_async_client(three, main):

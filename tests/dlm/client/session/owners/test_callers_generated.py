@@ -5,7 +5,7 @@ import logging
 
 import pytest
 
-from dlm.client.session import blocks
+from dlm.client.session import with_blocks
 from dlm.client.session.owners import callers
 from dlm.client.session.owners.callers import Caller
 from dlm.recipes.lock_object import LockObject
@@ -25,7 +25,7 @@ pytestmark = pytest.mark.long
 NEWEST_ENTRY = Mutant(
     "the newest entry",
     "",
-    (blocks.pop_entry, "expected[0] if expected and expected[0] in entries else None", "None"),
+    (with_blocks.pop_entry, "expected[0] if expected and expected[0] in entries else None", "None"),
     (callers.own_acquisition, "caller.is_generator_of(each.caller)", "False"),
     (callers.only_acquisition, "> 1:", "< 0:"),
 )

@@ -10,7 +10,7 @@ import pytest
 from tests.waiting import until
 from vsync import NotConnected
 from vsync.ipc.framing import encode
-from vsync.ipc.remote import dial, names
+from vsync.ipc.remote import dial, host_names
 from vsync.ipc.remote.key_list import read_key_list
 
 pytestmark = pytest.mark.live
@@ -48,11 +48,11 @@ class NameServer:
 def name_server(monkeypatch):
     server = NameServer()
     monkeypatch.setattr(socket, "getaddrinfo", server.getaddrinfo)
-    monkeypatch.setattr(names, "_remembered", {})
-    monkeypatch.setattr(names, "_lookups", {})
+    monkeypatch.setattr(host_names, "_remembered", {})
+    monkeypatch.setattr(host_names, "_lookups", {})
     yield server
     server.answers.set()
-    for lookup in names._lookups.values():
+    for lookup in host_names._lookups.values():
         lookup.join()
 
 
@@ -79,7 +79,7 @@ def test_a_silent_name_server_is_not_waited_for_and_is_asked_once(site, name_ser
 def test_the_names_of_unused_nodes_are_remembered_too(site, name_server):
     url = url_with_names(site, "ab")
     assert dialled_node(url) == "a"
-    until(lambda: ("b.test", site.ports["b"]) in names._remembered)
+    until(lambda: ("b.test", site.ports["b"]) in host_names._remembered)
     name_server.addresses = []
     dial.try_last(("a.test", site.ports["a"]))
     assert dialled_node(url) == "b"
@@ -98,7 +98,7 @@ def test_a_hung_node_does_not_hide_the_other_addresses_of_a_name(site, name_serv
 
 
 def test_a_list_follows_the_changing_addresses_of_a_name(site, name_server, monkeypatch):
-    monkeypatch.setattr(names, "ANSWER_S", LONG_S)
+    monkeypatch.setattr(host_names, "ANSWER_S", LONG_S)
     name_server.addresses = ["127.0.0.2", "127.0.0.3"]
     for _ in range(2):
         with pytest.raises(NotConnected):
@@ -110,7 +110,7 @@ def test_a_list_follows_the_changing_addresses_of_a_name(site, name_server, monk
 def test_a_hung_node_does_not_hide_the_addresses_that_a_name_has_gained(site, name_server, monkeypatch):
     """A program may start while the name of a service has only one address."""
     monkeypatch.setattr(dial, "PREFETCH_S", LONG_S)
-    monkeypatch.setattr(names, "ANSWER_S", LONG_S)
+    monkeypatch.setattr(host_names, "ANSWER_S", LONG_S)
     port = site.ports["a"]
     url = f"vsync://127.0.0.3:{port},all.test:{port}?key={site.key}&order=listed"
     assert dialled_node(url) == "a"
@@ -121,10 +121,10 @@ def test_a_hung_node_does_not_hide_the_addresses_that_a_name_has_gained(site, na
 
 def test_the_names_in_a_list_are_looked_up_concurrently(site, name_server, monkeypatch):
     """Otherwise a silent name server would use up a second of the keep time for each name."""
-    monkeypatch.setattr(names, "ANSWER_S", LONG_S)
+    monkeypatch.setattr(host_names, "ANSWER_S", LONG_S)
     name_server.addresses = ["127.0.0.1", "127.0.0.2"]
     for node in "ab":
-        names.resolve((f"{node}.test", site.ports[node]))
+        host_names.resolve((f"{node}.test", site.ports[node]))
     name_server.answers.clear()
     with ThreadPoolExecutor() as pool:
         dialled = pool.submit(dialled_node, url_with_names(site, "ab"))
@@ -142,10 +142,10 @@ def test_a_silent_name_server_does_not_block_an_address_in_the_same_list(site, n
 
 
 def test_a_new_answer_replaces_the_remembered_addresses(name_server, monkeypatch):
-    monkeypatch.setattr(names, "ANSWER_S", LONG_S)
-    names.resolve(("a.test", 7))
+    monkeypatch.setattr(host_names, "ANSWER_S", LONG_S)
+    host_names.resolve(("a.test", 7))
     name_server.addresses = ["127.0.0.2", "127.0.0.3"]
-    assert names.resolve(("a.test", 7)) == [("127.0.0.2", 7), ("127.0.0.3", 7)]
+    assert host_names.resolve(("a.test", 7)) == [("127.0.0.2", 7), ("127.0.0.3", 7)]
 
 
 def test_a_name_that_was_never_resolved_is_reported(site, name_server):

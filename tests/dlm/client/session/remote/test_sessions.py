@@ -16,7 +16,7 @@ from tests.lab.ring.remote_access import RemoteAccess
 from tests.timers import LiveCluster
 from tests.waiting import until
 from vsync import cli
-from vsync.ipc.remote.admission import MAX_PENDING
+from vsync.ipc.remote.handshakes import MAX_PENDING
 from vsync.ipc.remote.key_changes import add_key
 from vsync.monitoring import health
 

@@ -15,7 +15,7 @@ from tests.lab.ring.remote_access import RemoteAccess
 from tests.timers import LiveCluster, timers
 from tests.waiting import until
 from vsync.client.client import connect
-from vsync.transport.memory import MemoryHub
+from vsync.transport.in_memory import MemoryHub
 from vsync.types.views import ClusterConfig, Peer
 
 LONG_S = 30

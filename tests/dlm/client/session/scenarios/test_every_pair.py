@@ -17,7 +17,7 @@ import dlm
 from dlm.client.session import conversion
 from dlm.client.session.conversion import Conversion
 from dlm.client.session.core.kept import Kept
-from dlm.client.session.core.record import Record
+from dlm.client.session.core.lock_record import Record
 from dlm.client.session.keeping.batches import Batches
 from dlm.client.session.keeping.keeper import Keeper, _run_at_exit_of_child
 from dlm.client.session.keeping.keeps import Keeps

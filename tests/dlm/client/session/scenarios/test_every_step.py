@@ -7,7 +7,7 @@ import pytest
 
 import dlm
 from dlm.client.base import ClientBase
-from dlm.client.session.core.record import Record
+from dlm.client.session.core.lock_record import Record
 from dlm.client.session.flows import CANCEL_SCOPE
 from tests.dlm.client.session.scenarios.hosts import LONG_S, kinds_of_hosts
 from tests.dlm.client.session.scenarios.kept_events import Trial

@@ -6,7 +6,7 @@ from typing import Any, NamedTuple
 
 from dlm.client.aio.client import AsyncClient
 from dlm.client.aio.held import AsyncHandle, AsyncHeld
-from dlm.client.session.core.record import WRITERS
+from dlm.client.session.core.lock_record import WRITERS
 from dlm.errors import InvalidRequest
 from dlm.types.locks import Mode
 from tests.lab.locks.programs.calls import EXPECTED, RandomCalls

@@ -21,7 +21,7 @@ from tests.lab.ring.simulator.cluster import SimCluster
 from tests.lab.ring.simulator.host import SimNode
 from tests.lab.ring.simulator.plugin import Plugin
 from vsync.core.saved_state import Stamp, content_of
-from vsync.testing.events import Noted, Started, Viewed
+from vsync.testing.observations import Noted, Started, Viewed
 from vsync.testing.violation import Violation
 from vsync.types.views import RingId, View
 

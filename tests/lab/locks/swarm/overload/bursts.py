@@ -29,7 +29,7 @@ from tests.lab.locks.swarm.overload.order import NEW_LOCKS, OrderRules
 from tests.lab.locks.swarm.overload.scripts import FAST, SECOND, Overload
 from tests.lab.locks.swarm.plan import Plan
 from tests.lab.ring.simulator.host import SimNode
-from vsync.testing.events import Noted
+from vsync.testing.observations import Noted
 from vsync.testing.violation import Violation
 
 FAIR_US = SECOND

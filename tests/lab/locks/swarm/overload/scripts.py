@@ -5,11 +5,11 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from random import Random
 
-from dlm.client.session.core import window
+from dlm.client.session.core import request_window
 from dlm.node import jobs
 from tests.lab.locks.swarm.budgets import Budgets
 from tests.lab.ring.simulator.slow_cpu import PAIR_US, CpuOptions
-from vsync.core import admission
+from vsync.core import overload
 from vsync.ring.ordering import forwarding
 from vsync.types import limits
 
@@ -18,10 +18,10 @@ NODES = (1, 2, 3)
 SCALE = 4  #: A simulated request stands for so many real ones. Costs are multiplied by it, and counts divided.
 FAST = CpuOptions(SCALE, share=1.0)
 SCALED: Budgets = {
-    "vsync.core.admission.LEAST": admission.LEAST // SCALE,
-    "vsync.core.admission.LEAST_WINDOW": admission.LEAST_WINDOW // SCALE,
-    "vsync.core.admission.MOST_WINDOW": admission.MOST_WINDOW // SCALE,
-    "dlm.client.session.core.window.FIRST_SIZE": window.FIRST_SIZE // SCALE,
+    "vsync.core.overload.LEAST": overload.LEAST // SCALE,
+    "vsync.core.overload.LEAST_WINDOW": overload.LEAST_WINDOW // SCALE,
+    "vsync.core.overload.MOST_WINDOW": overload.MOST_WINDOW // SCALE,
+    "dlm.client.session.core.request_window.FIRST_SIZE": request_window.FIRST_SIZE // SCALE,
     "dlm.node.jobs.WINDOW": jobs.WINDOW // SCALE,
     "vsync.ring.ordering.forwarding.BYTES_UNDER_WAY": forwarding.BYTES_UNDER_WAY // SCALE,
     "vsync.types.limits.MESSAGES": limits.MESSAGES // SCALE,

@@ -8,7 +8,7 @@ import pytest
 from tests.mutation import fails_with, reverted
 from tests.vsync.cluster.management.autopilot.cluster import AFTER_MS, SECRET, Cluster
 from vsync.cluster.management.autopilot import duties
-from vsync.cluster.management.autopilot.runtime import Runtime
+from vsync.cluster.management.autopilot.environment import Runtime
 from vsync.errors import RequestFailed
 from vsync.ipc.reply import run_blocking
 

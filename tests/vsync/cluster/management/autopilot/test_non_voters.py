@@ -7,10 +7,10 @@ import pytest
 
 from tests.vsync.cluster.management.autopilot.cluster import AFTER_MS, Cluster, address
 from vsync.cluster.keystore.contents import VERSION, Invited, KeyStore
-from vsync.cluster.management.admission import admit
 from vsync.cluster.management.autopilot import non_voters, rules, votes
 from vsync.cluster.management.autopilot.votes import HANDOVER_MS
 from vsync.cluster.management.changes import Draft
+from vsync.cluster.management.invited_hosts import admit
 from vsync.errors import RequestFailed
 from vsync.quorum.node_changes import Change
 

@@ -6,7 +6,7 @@ import pickle
 import pytest
 
 import dlm
-from dlm.client.session import replies
+from dlm.client.session import refusals
 from vsync.errors import RequestFailed
 
 
@@ -65,5 +65,5 @@ def test_a_full_semaphore_names_the_holder_of_one_permit(three, name, node, time
 
 
 def test_a_refusal_may_name_no_holder():
-    error = replies.refusal(RequestFailed("timeout", "not granted in time"), b"x", 1)
+    error = refusals.refusal(RequestFailed("timeout", "not granted in time"), b"x", 1)
     assert (str(error), error.holders) == ("lock 'x' was not granted within 1 s", ())

@@ -16,8 +16,8 @@ from typing import Any
 from vsync.errors import Backpressure, RequestFailed
 from vsync.helpers.shapes import COUNT, PAIR, either, unpacked
 from vsync.service import Host
-from vsync.services.groups.clients import Client
 from vsync.services.groups.group import Group, Process
+from vsync.services.groups.local_members import Client
 from vsync.services.groups.messages import SEND, encode, pack
 from vsync.services.groups.table import Table
 from vsync.types.views import REPLICA_DATA, Member, is_member_data

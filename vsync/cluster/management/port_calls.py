@@ -17,8 +17,8 @@ from vsync.cluster.management.certificates import SEEKER_NAME, caller_context, p
 from vsync.errors import RequestFailed
 from vsync.helpers.url import host_and_port
 from vsync.ipc.portability import without_sigpipe
+from vsync.ipc.remote.host_names import connect
 from vsync.ipc.remote.key_exchange import ClientContexts
-from vsync.ipc.remote.names import connect
 from vsync.ipc.remote.tls import reason
 
 CONNECT_S = 2.0  #: for the connection, and again for the handshake

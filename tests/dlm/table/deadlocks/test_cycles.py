@@ -21,13 +21,13 @@ from dlm.protocol.modes import (
     PR,
     PW,
 )
-from dlm.table.budget import result_of
-from dlm.table.deadlocks import search as graph
-from dlm.table.deadlocks.search import blockers, find_cycle
+from dlm.table.deadlocks import cycles as graph
+from dlm.table.deadlocks.cycles import blockers, find_cycle
 from dlm.table.grants.lock import Lock, Step
 from dlm.table.grants.resource import Context, Resource
 from dlm.table.messages import Kind, Message
 from dlm.table.table import Membership, SendContents, Table
+from dlm.table.turn_budget import result_of
 from tests.dlm.graphs import SPECIAL, Names
 from vsync.types.views import Member, RingId
 

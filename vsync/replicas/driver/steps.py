@@ -25,15 +25,15 @@ from vsync.errors import (
 )
 from vsync.ipc.channel import CLOSED_BY_PROGRAM
 from vsync.ipc.reply import Reply, Signal, wait_until
+from vsync.replicas.driver.environment import Event, Runtime
 from vsync.replicas.driver.log import ReplicaLog
 from vsync.replicas.driver.rejoin import POLL_S, Rejoin
-from vsync.replicas.driver.report import answer_surveys
-from vsync.replicas.driver.runtime import Event, Runtime
+from vsync.replicas.driver.replica_reports import answer_surveys
 from vsync.replicas.driver.succession import Succession
 from vsync.replicas.importing.source import SnapshotPath, Source
 from vsync.replicas.link import Machine, member_data
 from vsync.replicas.member import Member
-from vsync.replicas.outbox import Call
+from vsync.replicas.own_calls import Call
 from vsync.types.views import MAX_MESSAGE
 
 MAX_WRITE = MAX_MESSAGE - 128  #: bytes; with the head of its batch it fits into a message

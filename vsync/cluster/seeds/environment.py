@@ -11,7 +11,7 @@ from vsync.cluster.keystore.contents import KeyStore
 from vsync.cluster.keystore.folder import StoredNode
 from vsync.cluster.keystore.wishes import Wishes
 from vsync.cluster.management.adoption import first_store
-from vsync.cluster.management.autopilot.runtime import Runtime
+from vsync.cluster.management.autopilot.environment import Runtime
 from vsync.cluster.seeds import lookup
 from vsync.runtime.process import NodeProcess
 from vsync.runtime.thread import NodeThread

@@ -6,7 +6,7 @@ from dlm.protocol.modes import EX, NL
 from dlm.table.bodies import Cause
 from dlm.table.messages import Kind
 from tests.live.cores import Cores
-from vsync.core.admission import LEAST, LEAST_WINDOW, MOST_WINDOW, TARGET
+from vsync.core.overload import LEAST, LEAST_WINDOW, MOST_WINDOW, TARGET
 from vsync.service import Credentials
 from vsync.types import limits
 

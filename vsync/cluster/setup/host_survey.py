@@ -9,7 +9,7 @@ from itertools import chain
 from vsync.cluster.keystore.folder import StoredNode
 from vsync.cluster.lifecycle import Action, Command, HostState, Names, decide
 from vsync.cluster.management.inquiry import Answer, ask_nodes, runs_elsewhere
-from vsync.cluster.setup.former import node_of_file
+from vsync.cluster.setup.own_identity import node_of_file
 from vsync.cluster.setup.place import Place
 from vsync.cluster.setup.service import Daemon
 from vsync.config.addresses import is_local

@@ -7,10 +7,10 @@ from functools import partial
 from typing import Any
 
 from vsync.cluster.keystore.contents import KeyStore
-from vsync.cluster.management.autopilot.runtime import Runtime
-from vsync.cluster.management.calls import HandshakeFailed
+from vsync.cluster.management.autopilot.environment import Runtime
 from vsync.cluster.management.certificates import member_secret
 from vsync.cluster.management.own_node import OwnNode
+from vsync.cluster.management.port_calls import HandshakeFailed
 from vsync.errors import RequestFailed
 from vsync.types.node_list import Peer
 

@@ -17,7 +17,6 @@ from typing import Any
 
 from dlm.table import bodies, constants
 from dlm.table.bodies import KEY
-from dlm.table.budget import Start
 from dlm.table.checksum import DivergenceCheck
 from dlm.table.copies.backlog import PORTION, Backlog
 from dlm.table.copies.catch_up import CatchUpReceiver, CatchUpSender, MissedMessages, ReplayLog
@@ -41,6 +40,7 @@ from dlm.table.copies.surviving_state import (
 from dlm.table.effects import Effects
 from dlm.table.messages import BATCHABLE, LOCK, Kind, Message, requested
 from dlm.table.table import Table
+from dlm.table.turn_budget import Start
 from vsync.errors import Backpressure
 from vsync.service import Host
 from vsync.store.store import Store

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Set
 
 from vsync.ring.engine_state import EngineState
-from vsync.ring.roll_call.pace import LEASE_PARTS, MANY_MISSED, OUTLIER, pace_of
+from vsync.ring.roll_call.times import LEASE_PARTS, MANY_MISSED, OUTLIER, pace_of
 from vsync.ring.roll_call.verdict import Evidence, Verdict
 from vsync.ring.states import OPERATIONAL
 from vsync.types.views import Member

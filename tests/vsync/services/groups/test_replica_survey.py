@@ -6,7 +6,7 @@ import pytest
 
 from tests.vsync.group_bus import Bus
 from vsync.service import Credentials
-from vsync.services.groups import survey
+from vsync.services.groups import replica_survey
 from vsync.services.groups.messages import SEND, encode, pack
 from vsync.types.views import REPLICA_DATA
 
@@ -29,7 +29,7 @@ def bus():
 def ask(bus, **args):
     bus.ports[1].do(1, "replicas", **args)
     bus.run()
-    bus.ports[2].service.fire(survey.REPLICA_WAIT_US)
+    bus.ports[2].service.fire(replica_survey.REPLICA_WAIT_US)
     bus.run()
     return bus.ports[1].answers[-1][1]
 
@@ -55,12 +55,12 @@ def test_a_silent_replica_is_asked_once_and_shows_its_last_report(bus):
 
 def test_surveys_are_limited_and_end_without_a_silent_node(bus):
     one = bus.ports[1]
-    for _ in range(survey.MAX_SURVEYS + 1):
+    for _ in range(replica_survey.MAX_SURVEYS + 1):
         one.do(1, "replicas")
     one.service.fire(one.service.next_deadline())
     refused, *replies = (reply for _, reply in one.answers)
     assert refused == "backpressure"
-    assert list(map(reports, replies)) == [[(None, None)] * 2] * survey.MAX_SURVEYS
+    assert list(map(reports, replies)) == [[(None, None)] * 2] * replica_survey.MAX_SURVEYS
 
 
 def test_another_user_sees_no_private_group_and_causes_no_traffic(bus):
@@ -71,7 +71,7 @@ def test_another_user_sees_no_private_group_and_causes_no_traffic(bus):
 
 
 def test_pages_hold_whole_groups(bus, monkeypatch):
-    monkeypatch.setattr(survey, "MAX_REPLICAS", 2)
+    monkeypatch.setattr(replica_survey, "MAX_REPLICAS", 2)
     bus.ports[2].do(7, "join_with", group="f", data=REPLICA_DATA)
     bus.settle()
     pages = ask(bus), ask(bus, after="f")
@@ -89,6 +89,6 @@ def test_bad_reports_and_messages_change_nothing(bus):
 
 
 def test_a_group_with_too_many_replicas_to_ask_is_listed_completely(bus, monkeypatch):
-    monkeypatch.setattr(survey, "MAX_REPLICAS", 1)
+    monkeypatch.setattr(replica_survey, "MAX_REPLICAS", 1)
     page = ask(bus)
     assert (reports(page), page["more"]) == ([(b"first", False), (None, None)], False)

@@ -14,7 +14,7 @@ from vsync.errors import TransportError
 from vsync.transport import Transport
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.config import TransportConfig, open_transport
-from vsync.transport.refusals import SHOWN_US, Refusals
+from vsync.transport.refused_peers import SHOWN_US, Refusals
 from vsync.transport.udp import ENCAPSULATION
 from vsync.transport.udp_encryption import OVERHEAD, Encryptor
 from vsync.types.status.problem import Problem

@@ -6,7 +6,7 @@ import socket
 import pytest
 
 from tests.vsync.own_network import needs_namespaces, output_in_own_network
-from vsync.ipc.remote import names
+from vsync.ipc.remote import host_names
 from vsync.testing.local_cluster import free_ports
 
 DROP_IPV6 = "nft add table ip6 f; nft add chain ip6 f in '{ type filter hook input priority 0; policy drop; }'"
@@ -73,11 +73,11 @@ for addresses, timeout in (([("::1", 1), ("127.0.0.1", 1)], 1000), ([("::1", 1),
 
 @pytest.mark.parametrize("step", [1, -1], ids=["first", "last"])
 def test_a_refusal_costs_no_wait_and_no_descriptor(monkeypatch, step):
-    monkeypatch.setattr(names, "NEXT_ADDRESS_S", 1000)
+    monkeypatch.setattr(host_names, "NEXT_ADDRESS_S", 1000)
     closed, before = free_ports(1)[0], len(os.listdir("/proc/self/fd"))
     with socket.create_server(("127.0.0.1", 0)) as server:
         addresses = [("127.0.0.1", closed), server.getsockname()][::step]
-        with names.connect_to_any(addresses, 500) as connection:
+        with host_names.connect_to_any(addresses, 500) as connection:
             assert (connection.getpeername(), connection.gettimeout()) == (server.getsockname(), 500)
     assert len(os.listdir("/proc/self/fd")) <= before
 
@@ -86,5 +86,5 @@ def test_the_families_of_a_name_alternate(monkeypatch):
     ips = "2001:db8::1", "2001:db8::2", "192.0.2.1"
     infos = [(socket.AF_INET6 if ":" in ip else socket.AF_INET, 0, 0, "", (ip, 7)) for ip in ips]
     monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: infos)
-    monkeypatch.setattr(names, "_remembered", {})
-    assert [ip for ip, _ in names.resolve(("all.test", 7))] == ["2001:db8::1", "192.0.2.1", "2001:db8::2"]
+    monkeypatch.setattr(host_names, "_remembered", {})
+    assert [ip for ip, _ in host_names.resolve(("all.test", 7))] == ["2001:db8::1", "192.0.2.1", "2001:db8::2"]

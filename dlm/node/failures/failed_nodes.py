@@ -16,8 +16,8 @@ from dlm.node.failures.goodbye_wait import GoodbyeWait
 from dlm.node.locks.replies import Replies
 from dlm.table import bodies
 from dlm.table.copies.lease import stretched
-from dlm.table.copies.replica import Replica
 from dlm.table.copies.schedule import Stage
+from dlm.table.copies.table_copy import Replica
 from dlm.table.effects import FailureEvent, FailureStarted
 from dlm.table.failures import Failure
 from dlm.table.lockspace_options import DELAY, FENCING, RECOVERY, words

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 import click
 
 import dlm
-from dlm.client.session.replies import connecting
+from dlm.client.session.refusals import connecting
 from vsync.errors import RequestFailed
 from vsync.ipc import socket_channel as ipc
 from vsync.ipc.channel import Channel

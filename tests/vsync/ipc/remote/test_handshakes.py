@@ -1,6 +1,6 @@
 """The limits on unauthenticated connections, under a virtual clock."""
 
-from vsync.ipc.remote.admission import (
+from vsync.ipc.remote.handshakes import (
     ANSWER_US,
     BUDGET_US,
     LISTENER,

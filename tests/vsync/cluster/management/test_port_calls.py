@@ -12,9 +12,9 @@ from tests.vsync.key_stores import KEY
 from tests.vsync.moving_name import open_at, point_names_at
 from tests.waiting import until
 from vsync.cluster.management import messages, port
-from vsync.cluster.management.calls import HandshakeFailed, call
 from vsync.cluster.management.certificates import caller_context, pin_of, port_context
 from vsync.cluster.management.changes import PASSING
+from vsync.cluster.management.port_calls import HandshakeFailed, call
 from vsync.errors import NotConnected, RequestFailed
 from vsync.testing.local_cluster import free_ports
 from vsync.transport.key_change import Keys

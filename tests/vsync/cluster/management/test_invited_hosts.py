@@ -10,7 +10,7 @@ import pytest
 
 from tests.vsync.key_stores import PLAIN, managed_list, standing
 from vsync.cluster.keystore.contents import Invited
-from vsync.cluster.management.admission import admit
+from vsync.cluster.management.invited_hosts import admit
 from vsync.errors import RequestFailed
 from vsync.quorum.due_votes import Due, still_due
 from vsync.quorum.node_changes import Change, Situation, changed

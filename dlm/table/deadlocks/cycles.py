@@ -11,7 +11,7 @@ graph of these two: ``owner -> request -> owner or request -> ..``. NODLCKWT req
 to a NODLCKBLK lock, or to a cached lock whose client may have nothing to release.
 
 The result does not depend on the order of any dict, so it is the same at every member. A search yields the
-cost of its steps (``dlm.table.budget``). No lock may change until it is done.
+cost of its steps (``dlm.table.turn_budget``). No lock may change until it is done.
 """
 
 from __future__ import annotations
@@ -22,9 +22,9 @@ from heapq import heappop, heappush
 from typing import NamedTuple
 
 from dlm.protocol.modes import ALTERNATIVES, CONFLICTING, NODLCKBLK, NODLCKWT, NONE, NOORDER
-from dlm.table.budget import Steps, result_of
 from dlm.table.grants.lock import Key, Lock, State
 from dlm.table.grants.resource import Resource
+from dlm.table.turn_budget import Steps, result_of
 
 Queued = Mapping[Key, Mapping[Lock, Resource]]  #: the waiting locks by owner, each with its name
 

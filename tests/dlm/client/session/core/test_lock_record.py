@@ -6,7 +6,7 @@ import weakref
 import pytest
 
 from dlm.client.session.core import states
-from dlm.client.session.core.record import Record
+from dlm.client.session.core.lock_record import Record
 from tests.dlm.client.session.keeping.faults import LONG_S, TICKET_S, blip, crash, holding, is_free
 from tests.dlm.keeping import KeepStage
 from tests.lab.locks.programs.beliefs import would_be_valid

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping
 
-from vsync.transport.facts import FactExchange, Facts
+from vsync.transport.node_facts import FactExchange, Facts
 from vsync.transport.quality.loss import LossMeter
 from vsync.transport.quality.size_probe import SizeProbe
 

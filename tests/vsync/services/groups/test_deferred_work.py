@@ -7,13 +7,13 @@ import pytest
 from tests.vsync.group_bus import Bus, packed
 from vsync.client.events import View
 from vsync.client.view_changes import ViewChange
-from vsync.services.groups import backlog, listing
+from vsync.services.groups import deferred_work, listing
 from vsync.services.groups.service import BEHIND
 from vsync.services.groups.table import STEP
 
 MANY = 1000
 LAST = f"g{MANY - 1}"
-MOST = backlog.PORTION + 2 * STEP
+MOST = deferred_work.PORTION + 2 * STEP
 
 
 @pytest.fixture
@@ -172,7 +172,7 @@ def test_messages_to_many_members_go_in_portions_and_slow_their_sender():
 
 
 def test_deferred_messages_take_limited_memory(monkeypatch):
-    monkeypatch.setattr(backlog, "MAX_BYTES", 20_000)
+    monkeypatch.setattr(deferred_work, "MAX_BYTES", 20_000)
     bus, port = crowd(50)
     settle(bus)
     for _ in range(100):

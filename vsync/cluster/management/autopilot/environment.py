@@ -13,10 +13,10 @@ import time
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from typing import Any
 
-from vsync.cluster.management.calls import call
 from vsync.cluster.management.certificates import pin_of
 from vsync.cluster.management.messages import Request
 from vsync.cluster.management.port import JoinPort
+from vsync.cluster.management.port_calls import call
 from vsync.helpers.clock import boot_us
 from vsync.ipc.reply import Signal, run_blocking, wait_until
 from vsync.transport.cluster_key import ClusterKey

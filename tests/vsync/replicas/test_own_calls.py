@@ -11,11 +11,11 @@ from tests.vsync.memory_nodes import WAIT
 from tests.vsync.replicas.programs import Log, blocked, calls_of, member_of
 from tests.waiting import until
 from vsync import ReplicatedDict
-from vsync.replicas import outbox
+from vsync.replicas import own_calls
 
 
 def test_a_read_sees_all_earlier_submitted_writes_although_the_last_was_cancelled(nodes, name, monkeypatch):
-    monkeypatch.setattr(outbox, "BATCH_CALLS", 1)
+    monkeypatch.setattr(own_calls, "BATCH_CALLS", 1)
 
     async def main():
         async with vsync.AsyncReplicatedDict(nodes[1], name) as shared:
@@ -28,7 +28,7 @@ def test_a_read_sees_all_earlier_submitted_writes_although_the_last_was_cancelle
 
 
 def test_close_waits_for_a_write_whose_batch_is_just_being_made(nodes, name, monkeypatch):
-    make, entered = outbox._Batch, threading.Event()
+    make, entered = own_calls._Batch, threading.Event()
 
     def make_slowly(*fields):
         entered.set()
@@ -37,7 +37,7 @@ def test_close_waits_for_a_write_whose_batch_is_just_being_made(nodes, name, mon
 
     with ReplicatedDict(nodes[1], name) as shared:
         shared.copy(timeout=WAIT)
-        monkeypatch.setattr(outbox, "_Batch", make_slowly)
+        monkeypatch.setattr(own_calls, "_Batch", make_slowly)
         future = shared.submit("k", 1)
         assert entered.wait(WAIT)
     assert (future.result(0), shared.handed_over) == (False, True)
@@ -60,7 +60,7 @@ def test_handed_over_says_whether_all_writes_were_confirmed(nodes, name):
 def test_calls_that_were_given_up_are_freed_while_the_member_is_blocked(nodes, name):
     def count():
         gc.collect()
-        return sum(type(each) is outbox.Call for each in gc.get_objects())
+        return sum(type(each) is own_calls.Call for each in gc.get_objects())
 
     with Log().open(nodes[1], name) as replica:
         replica.sync(WAIT)

@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Protocol
 
-from dlm.client.session import replies
+from dlm.client.session import refusals
 from dlm.client.session.core import states
 from dlm.client.session.core.states import (
     ATTENTION,
@@ -448,7 +448,7 @@ class Record:
 
     def error_for(self, reason: str, is_final: bool = False) -> LockLost:
         """Return the exception for a reason. With ``is_final``, a suspended lock can no longer return."""
-        return replies.lost(self.name, self.fence, reason, self.explain(reason, is_final), is_final)
+        return refusals.lost(self.name, self.fence, reason, self.explain(reason, is_final), is_final)
 
     def explain(self, reason: str, is_final: bool = False) -> str:
         """Return the cause for the text of that exception."""
