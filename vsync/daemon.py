@@ -55,7 +55,7 @@ from vsync.ipc.portability import require_gil, require_linux
 from vsync.runtime.config_check import is_waiting, print_check, print_waiting_check
 from vsync.runtime.process_setup import set_up_process
 from vsync.runtime.reload import reload, reload_log_settings
-from vsync.runtime.state_directory import record_of
+from vsync.runtime.storage.state_directory import record_of
 from vsync.runtime.systemd import Systemd
 from vsync.runtime.thread import LaunchSettings, NodeThread
 from vsync.transport.address import may_be_elsewhere

@@ -29,9 +29,9 @@ from vsync.ipc.framing import Decoder, encode
 from vsync.replicas.importing import snapshot_file
 from vsync.replicas.importing.source import Imported
 from vsync.ring.state_record import StateRecord
-from vsync.runtime import state_directory
-from vsync.runtime.record_file import SLOT
-from vsync.runtime.state_directory import StateDirectory
+from vsync.runtime.storage import state_directory
+from vsync.runtime.storage.record_file import SLOT
+from vsync.runtime.storage.state_directory import StateDirectory
 from vsync.services.groups.epochs import Epochs
 from vsync.services.groups.places import FILE_PLACES
 from vsync.services.groups.stored import Expected, Stored

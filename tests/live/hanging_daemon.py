@@ -4,7 +4,7 @@ import sys
 import time
 
 from vsync import daemon
-from vsync.runtime.store_file import StoreFile
+from vsync.runtime.storage.store_file import StoreFile
 
 commit = StoreFile._commit
 

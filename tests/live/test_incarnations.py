@@ -16,7 +16,7 @@ from vsync.core.flight_recorder import Recorder, Recording
 from vsync.core.incarnations import NEW_INCARNATIONS
 from vsync.helpers.clock import wall_us
 from vsync.ring.outputs import LogEvent, Send
-from vsync.runtime.state_directory import StateDirectory
+from vsync.runtime.storage.state_directory import StateDirectory
 from vsync.testing.local_cluster import free_ports
 from vsync.testing.replay import rerun
 from vsync.transport.cluster_key import ClusterKey
@@ -162,7 +162,7 @@ def test_a_real_node_joins_after_its_clock_was_ahead(kind, own_process, tmp_path
 
     with node(1) as first, node(2):
         with monkeypatch.context() as patch:
-            patch.setattr("vsync.runtime.state_directory.wall_us", lambda: ahead)
+            patch.setattr("vsync.runtime.storage.state_directory.wall_us", lambda: ahead)
             with node(3):
                 until(lambda: primary_with(3), "the first view")
         until(lambda: primary_with(2), "a view without the node")

@@ -13,7 +13,7 @@ from tests.live.helpers import configuration, run, vsyncd
 from tests.waiting import until
 from vsync import daemon
 from vsync.client import client
-from vsync.runtime.state_directory import StateDirectory
+from vsync.runtime.storage.state_directory import StateDirectory
 from vsync.testing.local_cluster import free_ports
 from vsync.transport.cluster_key import create_key_file
 

@@ -226,7 +226,7 @@ def test_a_move_is_repeated_after_an_interruption_and_a_boot_at_any_step(rig, na
     steps = (
         "vsync.cluster.setup.service.Daemon.stop",
         "vsync.cluster.setup.move._ask_members",
-        "vsync.runtime.state_directory.StateDirectory.write",
+        "vsync.runtime.storage.state_directory.StateDirectory.write",
         "vsync.cluster.keystore.folder.Folder.write",
     )
     for number, step in enumerate(steps):

@@ -8,7 +8,7 @@ from tests.waiting import until
 from vsync.cluster.keystore.ports import COUNT, FIRST, join_address
 from vsync.cluster.management.local_store import LocalStore
 from vsync.config.addresses import port_in_use
-from vsync.runtime.state_directory import StateDirectory
+from vsync.runtime.storage.state_directory import StateDirectory
 from vsync.runtime.subprocesses import Subprocesses
 
 pytestmark = pytest.mark.live

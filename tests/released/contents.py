@@ -31,7 +31,7 @@ from vsync.cluster.seeds.disk import Disk
 from vsync.replicas.importing.snapshot_file import read as read_snapshot
 from vsync.replicas.importing.source import Source
 from vsync.ring.state_record import StateRecord
-from vsync.runtime.state_directory import StateDirectory
+from vsync.runtime.storage.state_directory import StateDirectory
 from vsync.types.views import ClusterConfig, Peer
 
 SNAPSHOTS = {

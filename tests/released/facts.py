@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from vsync.ring.state_record import StateRecord
-from vsync.runtime.state_directory import StateDirectory
+from vsync.runtime.storage.state_directory import StateDirectory
 
 #: Fields that have another name in the facts of releases.
 NAMED = {

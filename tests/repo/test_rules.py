@@ -7,7 +7,7 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 
-from vsync.runtime.state_directory import STORES
+from vsync.runtime.storage.state_directory import STORES
 
 ROOT = Path(__file__).parents[2]
 PAGE = ROOT / "docs/design/rules.md"

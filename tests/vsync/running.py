@@ -10,7 +10,7 @@ import vsync
 from tests.timers import timers
 from tests.vsync.support import ALONE, FakeCore
 from vsync.runtime.loop import Loop
-from vsync.runtime.state_directory import MemoryStorage
+from vsync.runtime.storage.state_directory import MemoryStorage
 from vsync.transport.in_memory import MemoryHub
 from vsync.types.views import ClusterConfig, Peer
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from tests.vsync.support import FakeCore, FakeLeases
 from vsync.runtime.loop import Loop
-from vsync.runtime.state_directory import MemoryStorage
+from vsync.runtime.storage.state_directory import MemoryStorage
 from vsync.transport.in_memory import MemoryHub
 
 

@@ -16,7 +16,7 @@ from vsync.config.service_user import as_service
 from vsync.errors import ConfigError, StateDirectoryError, TransportError, VsyncError
 from vsync.helpers.text import one_line
 from vsync.ipc.remote.key_list import read_key_list
-from vsync.runtime.state_directory import STORES, StateReader
+from vsync.runtime.storage.state_directory import STORES, StateReader
 from vsync.transport.config import name_warnings
 
 __all__ = ["is_waiting", "print_check", "print_waiting_check", "start_obstacles"]

@@ -19,7 +19,7 @@ from vsync.helpers.text import one_line
 from vsync.ipc.framing import encode
 from vsync.ipc.listener import listen
 from vsync.ipc.restart_note import second_socket
-from vsync.runtime.state_directory import SLOW_US
+from vsync.runtime.storage.state_directory import SLOW_US
 from vsync.types.status.node import Disk
 from vsync.types.status.stores import STALLED_US
 

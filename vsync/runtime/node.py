@@ -22,7 +22,7 @@ from vsync.ipc.channel import Channel
 from vsync.ipc.portability import require_gil, require_linux
 from vsync.ipc.socket_channel import program_name
 from vsync.runtime.process import NodeProcess, check_settings
-from vsync.runtime.state_directory import DirectoryInUse
+from vsync.runtime.storage.state_directory import DirectoryInUse
 from vsync.runtime.thread import LaunchSettings, NodeThread
 from vsync.service import Service
 from vsync.transport import Transport

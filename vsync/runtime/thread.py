@@ -29,9 +29,9 @@ from vsync.ring.state_record import stored_lease
 from vsync.runtime.loop import Loop
 from vsync.runtime.loop.cgroups import cpu_share
 from vsync.runtime.loop.memory_watch import MemoryWatch
-from vsync.runtime.recordings import Recordings
-from vsync.runtime.ring_note import RingNote
-from vsync.runtime.state_directory import MemoryStorage, StateDirectory, Storage
+from vsync.runtime.storage.recordings import Recordings
+from vsync.runtime.storage.ring_note import RingNote
+from vsync.runtime.storage.state_directory import MemoryStorage, StateDirectory, Storage
 from vsync.runtime.vitals import Vitals
 from vsync.service import Service
 from vsync.transport import Transport

@@ -1,4 +1,4 @@
-"""Keeps the rows of a service on a quorum of disks. Pure; ``vsync.runtime.store_file`` has the disk.
+"""Keeps the rows of a service on a quorum of disks. Pure; ``vsync.runtime.storage.store_file`` has the disk.
 
 A service derives *rows* from the ordered messages, so all members have the same rows at the same *position* of a
 primary view. Each node has a *copy*: the rows of one position, with the *stamp* (view, position).

@@ -15,7 +15,7 @@ from vsync.core.saved_state import SaveState
 from vsync.ring.membership.admission import RING_MARGIN
 from vsync.ring.outputs import LogEvent, Persist, Send, SendOnce, Stopped, StoreKeep, StoreLease, UpdatePeers
 from vsync.ring.state_record import stored_lease
-from vsync.runtime.state_directory import remembered_leases
+from vsync.runtime.storage.state_directory import remembered_leases
 from vsync.service import Credentials, Kill, Spawn
 from vsync.services.groups.stored import Stored, StoreReplicas
 from vsync.store.blocks import ReadBlock

@@ -20,7 +20,7 @@ from dlm.recipes.by_name import everything_named, with_fence
 from dlm.types.names import name_bytes
 from vsync.config.file import load
 from vsync.config.plugins import load_services
-from vsync.runtime.ring_note import RingNote
+from vsync.runtime.storage.ring_note import RingNote
 from vsync.testing.local_cluster import ClusterError, LocalCluster
 
 MAX_NODES = 16

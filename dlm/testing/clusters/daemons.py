@@ -16,7 +16,7 @@ from vsync.ipc import socket_channel
 from vsync.ipc.portability import require_linux
 from vsync.ring.state_record import StateRecord
 from vsync.runtime.loop.leases import STEP_US
-from vsync.runtime.state_directory import StateReader
+from vsync.runtime.storage.state_directory import StateReader
 from vsync.testing.local_cluster import LocalCluster, LocalNode
 
 

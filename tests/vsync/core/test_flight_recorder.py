@@ -39,7 +39,7 @@ from vsync.errors import NotConnected, RecordingError
 from vsync.ring import Engine
 from vsync.ring import checkpoint as snapshot
 from vsync.ring.outputs import Received
-from vsync.runtime.recordings import Recordings
+from vsync.runtime.storage.recordings import Recordings
 from vsync.testing.observations import Delivered, Viewed
 from vsync.testing.replay import Divergence, Rerun, check_rules, rerun
 from vsync.transport.in_memory import MemoryHub

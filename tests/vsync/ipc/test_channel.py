@@ -28,7 +28,7 @@ from vsync.ipc.framing import MAX_IPC_FRAME, Decoder, encode
 from vsync.ipc.local import LocalChannel
 from vsync.ipc.socket_channel import SocketChannel, connect, socket_path
 from vsync.runtime.loop import Loop
-from vsync.runtime.state_directory import MemoryStorage
+from vsync.runtime.storage.state_directory import MemoryStorage
 from vsync.transport.in_memory import MemoryHub
 
 

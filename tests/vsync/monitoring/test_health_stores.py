@@ -17,7 +17,7 @@ from vsync.client.probe import probe
 from vsync.client.readiness import missing_copies, why_not_ready
 from vsync.monitoring.health import Level, findings
 from vsync.monitoring.health.stores import why_not_durable
-from vsync.runtime.store_file import StoreFile
+from vsync.runtime.storage.store_file import StoreFile
 from vsync.types.views import ClusterConfig
 
 SOUND = {

@@ -310,7 +310,7 @@ class TestRecord:
             StateRecord.decode(msgpack.packb(row))
 
     def test_sixteen_of_the_largest_do_not_happen_a_few_do_fit(self) -> None:
-        from vsync.runtime.record_file import SLOT
+        from vsync.runtime.storage.record_file import SLOT
 
         many = [NodeList(v, tuple(peer(n) for n in range(1, 200)), (0,) * 199) for v in range(1, 6)]
         attempts = tuple(

@@ -12,7 +12,7 @@ from tests.vsync.replicas.programs import Log, blocked, listed
 from tests.waiting import until
 from vsync import ReplicatedDict
 from vsync.ipc import local
-from vsync.runtime.store_file import StoreFile
+from vsync.runtime.storage.store_file import StoreFile
 from vsync.services.states.service import StateService
 
 

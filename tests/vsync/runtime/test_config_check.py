@@ -9,7 +9,7 @@ import pytest
 
 from vsync import daemon
 from vsync.ipc.remote.key_changes import add_key
-from vsync.runtime.state_directory import StateDirectory
+from vsync.runtime.storage.state_directory import StateDirectory
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root can check as another user")
 

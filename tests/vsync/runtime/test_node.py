@@ -32,7 +32,7 @@ from vsync.errors import (
 from vsync.helpers.clock import boot_us, first_ring_seq
 from vsync.ipc.local import LocalChannel
 from vsync.ring.outputs import LogEvent, Persist, Send, Stopped
-from vsync.runtime.state_directory import MemoryStorage, StateDirectory
+from vsync.runtime.storage.state_directory import MemoryStorage, StateDirectory
 from vsync.service import Service
 from vsync.transport.in_memory import MemoryHub
 from vsync.types.views import ClusterConfig

@@ -20,7 +20,7 @@ from tests.vsync.running import Running
 from tests.vsync.support import ALONE
 from tests.waiting import until
 from vsync.core.core import Core
-from vsync.runtime.recordings import Recordings
+from vsync.runtime.storage.recordings import Recordings
 from vsync.runtime.subprocesses import OUTPUT_LIMIT, Subprocesses
 from vsync.service import Kill, Service, Spawn
 from vsync.types.views import ClusterConfig

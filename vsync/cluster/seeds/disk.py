@@ -26,7 +26,13 @@ from vsync.helpers.files import read_file
 from vsync.helpers.forked import close_in_child
 from vsync.helpers.shapes import either
 from vsync.ipc.restart_note import WaitingNote
-from vsync.runtime.state_directory import StateDirectory, delete_node, lock_directory, sync_parents, write_moves
+from vsync.runtime.storage.state_directory import (
+    StateDirectory,
+    delete_node,
+    lock_directory,
+    sync_parents,
+    write_moves,
+)
 
 _PLEDGE, _WAITING, LOCK = "pledge", "waiting", "host.lock"
 FILES = (wishes.FILE, _PLEDGE, _WAITING, LOCK)

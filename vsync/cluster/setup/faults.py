@@ -22,7 +22,7 @@ from vsync.monitoring.health.finding import Details, Diagnosis, critical, warnin
 from vsync.monitoring.health.steps import Site
 from vsync.runtime.config_check import start_obstacles
 from vsync.runtime.gauges import free_space
-from vsync.runtime.state_directory import StateReader
+from vsync.runtime.storage.state_directory import StateReader
 from vsync.types.status.node import Status
 
 _CANNOT_START = "vsyncd cannot start"

@@ -16,7 +16,7 @@ from vsync.config.addresses import is_local
 from vsync.config.file import listen_addresses
 from vsync.ring.membership.peers import names_successor
 from vsync.ring.state_record import StateRecord
-from vsync.runtime.state_directory import record_of
+from vsync.runtime.storage.state_directory import record_of
 from vsync.transport.address import may_be_elsewhere
 from vsync.transport.host_names import HostNames
 from vsync.types.node_list import NodeList, Peer

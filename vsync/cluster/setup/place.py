@@ -23,7 +23,7 @@ from vsync.config.service_user import as_user
 from vsync.errors import ConfigError, StateDirectoryError
 from vsync.helpers.files import read_file, replace_file
 from vsync.ring.state_record import StateRecord
-from vsync.runtime.state_directory import StateDirectory, StateReader, delete_node, node_files
+from vsync.runtime.storage.state_directory import StateDirectory, StateReader, delete_node, node_files
 from vsync.types.node_list import Moves
 
 USER = "vsync"  #: of the service

@@ -29,7 +29,7 @@ from vsync.errors import ConfigError
 from vsync.helpers.clock import EPOCH_2024_S, first_ring_seq
 from vsync.ring.membership.admission import HIGHEST_LEAP, RING_MARGIN
 from vsync.ring.state_record import StateRecord
-from vsync.runtime.state_directory import STORES, StateDirectory
+from vsync.runtime.storage.state_directory import STORES, StateDirectory
 from vsync.store.copies import Copy, Stamp
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.key_change import Keys

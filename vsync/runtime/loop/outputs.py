@@ -20,8 +20,8 @@ from vsync.helpers.clock import boot_us
 from vsync.helpers.logs import get_logger
 from vsync.ring.outputs import LogEvent, Persist, StoreKeep, StoreLease
 from vsync.runtime.loop.event_levels import EventLevels
-from vsync.runtime.recordings import Recordings
-from vsync.runtime.state_directory import StateDirectory, Storage
+from vsync.runtime.storage.recordings import Recordings
+from vsync.runtime.storage.state_directory import StateDirectory, Storage
 from vsync.runtime.subprocesses import Subprocesses
 from vsync.runtime.vitals import Vitals
 from vsync.service import Kill, Spawn
@@ -30,7 +30,7 @@ from vsync.store.blocks import ReadBlock
 from vsync.store.store import WriteRows
 
 if TYPE_CHECKING:
-    from vsync.runtime.store_file import StoreFile
+    from vsync.runtime.storage.store_file import StoreFile
 
 _Write = Persist | StoreLease | StoreKeep | StoreIncarnation | StoreReplicas
 

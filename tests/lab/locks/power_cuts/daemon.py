@@ -11,7 +11,7 @@ import time
 from typing import Any
 
 from vsync import daemon
-from vsync.runtime.store_file import StoreFile
+from vsync.runtime.storage.store_file import StoreFile
 from vsync.services.states import catalog, quotas
 from vsync.store import store
 

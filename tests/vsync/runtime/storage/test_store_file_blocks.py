@@ -10,8 +10,8 @@ import pytest
 
 from tests.waiting import until
 from vsync.ring.state_record import StateRecord
-from vsync.runtime import store_file
-from vsync.runtime.state_directory import StateDirectory, delete_node
+from vsync.runtime.storage import store_file
+from vsync.runtime.storage.state_directory import StateDirectory, delete_node
 from vsync.store.blocks import PLENTY, RESERVE_BYTES, ReadBlock, key_of
 from vsync.store.copies import Copy, Stamp
 from vsync.store.store import WriteRows

@@ -14,9 +14,9 @@ import pytest
 
 from vsync.errors import StateDirectoryError
 from vsync.ring.state_record import StateRecord
-from vsync.runtime import store_file
-from vsync.runtime.state_directory import StateDirectory, delete_node
-from vsync.runtime.store_file import StoreFile
+from vsync.runtime.storage import store_file
+from vsync.runtime.storage.state_directory import StateDirectory, delete_node
+from vsync.runtime.storage.store_file import StoreFile
 from vsync.store.copies import EMPTY, Copy, Stamp
 from vsync.store.store import WriteRows
 from vsync.types.views import RingId

@@ -3,20 +3,20 @@
 ::
 
     <state_dir>/lock          held (flock) by the running daemon, contains its pid
-    <state_dir>/dlm.saved     the lock table, after a graceful stop (``vsync.runtime.saved_files``)
-    <state_dir>/facts.*       this node's copy of the lock table's facts (``vsync.runtime.store_file``)
+    <state_dir>/dlm.saved     the lock table, after a graceful stop (``vsync.runtime.storage.saved_files``)
+    <state_dir>/facts.*       this node's copy of the lock table's facts (``vsync.runtime.storage.store_file``)
     <state_dir>/incarnation   the number of the node's latest incarnation
     <state_dir>/record        what the ring asked to persist: ring id, pending views, last primary view
     <state_dir>/key_store/    the keys of a managed node (``vsync.cluster.keystore.folder``)
     <state_dir>/leases        the lease of this incarnation, and longer ones of former ones while they matter
     <state_dir>/replicas      who has the newest copies of the states of 0.6.0; optional, and not synced
     <state_dir>/running       empty; it shows the next start that this one has crashed (``vsync.runtime.vitals``)
-    <state_dir>/states.*      this node's copy of the replicated states (``vsync.runtime.store_file``)
+    <state_dir>/states.*      this node's copy of the replicated states (``vsync.runtime.storage.store_file``)
     <state_dir>/stores        which stores have a file, and the last two incarnations that knew of them
     <state_dir>/written       how many records were written at least: it shows that a record is old or was wiped
 
 The record is on disk before the commit token leaves, so that no ring id is used twice. It is written in place
-(``vsync.runtime.record_file``). The other files are written beside the old ones, synced, and renamed over them.
+(``vsync.runtime.storage.record_file``). The other files are written beside the old ones, synced, and renamed over them.
 Each file names its owner, cluster and node id, and has a checksum. A file that is damaged or belongs to another
 node is refused: with it the node could forget a ring that it was in, or take part under another name.
 ``docs/state-directory.md`` has the rule for each file.
@@ -47,16 +47,16 @@ from vsync.helpers.forked import close_in_child
 from vsync.helpers.logs import get_logger
 from vsync.helpers.shapes import unpacked
 from vsync.ring.state_record import StateRecord
-from vsync.runtime.latest_writer import LatestWriter
-from vsync.runtime.record_file import Damaged, RecordFile, blank
-from vsync.runtime.ring_note import RingNote
-from vsync.runtime.saved_files import SavedFiles
+from vsync.runtime.storage.latest_writer import LatestWriter
+from vsync.runtime.storage.record_file import Damaged, RecordFile, blank
+from vsync.runtime.storage.ring_note import RingNote
+from vsync.runtime.storage.saved_files import SavedFiles
 from vsync.services.groups.stored import Stored
 from vsync.store.copies import EMPTY, Copy
 from vsync.types.node_list import Moves
 
 if TYPE_CHECKING:
-    from vsync.runtime.store_file import StoreFile
+    from vsync.runtime.storage.store_file import StoreFile
 
 STORES = ("facts", "states")  #: the names of those that a directory can have
 _OUTDATED_BY_FORMER = ("facts",)  # release 0.6.0 changes these in memory, whereas it cannot touch a stored state
@@ -284,7 +284,7 @@ class StateDirectory:
 
     def _store_file(self, name: str) -> StoreFile:
         _check_sqlite()
-        from vsync.runtime.store_file import StoreFile
+        from vsync.runtime.storage.store_file import StoreFile
 
         return StoreFile(self.path, name, *self._owner)
 

@@ -9,7 +9,7 @@ import pytest
 from msgpack import packb
 
 from vsync.errors import StateDirectoryError
-from vsync.runtime.state_directory import StateDirectory
+from vsync.runtime.storage.state_directory import StateDirectory
 
 FILES = "record", "written", "incarnation", "leases"
 DAMAGE = {

@@ -10,7 +10,7 @@ import pytest
 
 from tests.vsync.memory_nodes import WAIT
 from vsync.errors import StateDirectoryError
-from vsync.runtime.state_directory import StateDirectory
+from vsync.runtime.storage.state_directory import StateDirectory
 from vsync.services.groups.epochs import Knowledge
 from vsync.services.groups.last_claims import Claims
 from vsync.services.groups.stored import Expected, Stored

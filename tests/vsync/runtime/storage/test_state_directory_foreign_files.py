@@ -12,8 +12,8 @@ from tests.vsync.key_stores import STORED
 from tests.vsync.running import alone, wait_for_members
 from vsync.cluster.keystore.folder import Folder
 from vsync.cluster.setup.place import Place
-from vsync.runtime.recordings import KEPT, Recordings
-from vsync.runtime.state_directory import delete_node
+from vsync.runtime.storage.recordings import KEPT, Recordings
+from vsync.runtime.storage.state_directory import delete_node
 from vsync.transport.in_memory import MemoryHub
 
 FOREIGN = ("model.saved", "model.saved.new", "groups.saved", "copy-of-dlm.saved", "notes.new", "flight/0-mine.rec")

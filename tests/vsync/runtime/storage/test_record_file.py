@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from vsync.runtime.record_file import SLOT, Damaged, RecordFile, blank
+from vsync.runtime.storage.record_file import SLOT, Damaged, RecordFile, blank
 
 Open = Callable[[], RecordFile]
 

@@ -10,7 +10,7 @@ import pytest
 import vsync
 from tests.timers import timers
 from tests.vsync.running import cluster, wait_for_members
-from vsync.runtime.ring_note import RingNote
+from vsync.runtime.storage.ring_note import RingNote
 from vsync.transport.in_memory import MemoryHub
 from vsync.types.views import ClusterConfig
 
@@ -22,7 +22,7 @@ CONFIG = ClusterConfig("noted", 1, cluster().peers[:1])
 def folder(tmp_path, monkeypatch):
     """The clock stands still."""
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
-    monkeypatch.setattr("vsync.runtime.ring_note.first_ring_seq", lambda: CLOCK)
+    monkeypatch.setattr("vsync.runtime.storage.ring_note.first_ring_seq", lambda: CLOCK)
     return tmp_path / f"vsync-rings-{os.geteuid()}"
 
 
@@ -41,7 +41,7 @@ def test_a_note_goes_when_the_clock_has_passed_it(folder, monkeypatch):
     note.write(CLOCK + 1)
     note.write(CLOCK + 2)
     assert len(list(folder.iterdir())) == 1
-    monkeypatch.setattr("vsync.runtime.ring_note.first_ring_seq", lambda: CLOCK + 5)
+    monkeypatch.setattr("vsync.runtime.storage.ring_note.first_ring_seq", lambda: CLOCK + 5)
     assert RingNote(CONFIG).start_seq() == CLOCK + 5
     assert not list(folder.iterdir())
 

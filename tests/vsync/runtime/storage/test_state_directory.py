@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from vsync.errors import StateDirectoryError
-from vsync.runtime.state_directory import StateDirectory, delete_node
+from vsync.runtime.storage.state_directory import StateDirectory, delete_node
 
 
 def test_a_record_survives_and_the_incarnation_grows(tmp_path: Path) -> None:
@@ -32,7 +32,7 @@ def test_the_incarnation_grows_although_the_clock_went_back(
 ) -> None:
     first = StateDirectory(tmp_path, "c", 1)
     first.close()
-    monkeypatch.setattr("vsync.runtime.state_directory.wall_us", lambda: 5)
+    monkeypatch.setattr("vsync.runtime.storage.state_directory.wall_us", lambda: 5)
     second = StateDirectory(tmp_path, "c", 1)
     second.close()
     assert second.incarnation == first.incarnation + 1
@@ -47,7 +47,9 @@ def test_in_use_names_the_process(tmp_path: Path) -> None:
 
 
 def test_a_killed_process_leaves_no_lock(tmp_path: Path) -> None:
-    program = "from vsync.runtime.state_directory import *\nStateDirectory(sys.argv[1], 'c', 1)\nos._exit(9)"
+    program = (
+        "from vsync.runtime.storage.state_directory import *\nStateDirectory(sys.argv[1], 'c', 1)\nos._exit(9)"
+    )
     subprocess.run([sys.executable, "-c", f"import os, sys\n{program}", str(tmp_path)], check=False, timeout=30)
     StateDirectory(tmp_path, "c", 1).close()
 
@@ -126,7 +128,7 @@ def test_a_slow_disk_is_named(tmp_path, monkeypatch, caplog):
     state.write(b"at once")
     assert not caplog.records
     clock = iter([0, 350_000])
-    monkeypatch.setattr("vsync.runtime.state_directory.boot_us", lambda: next(clock))
+    monkeypatch.setattr("vsync.runtime.storage.state_directory.boot_us", lambda: next(clock))
     state.write(b"slowly")
     assert f"slow_disk path={tmp_path} ms=350" in caplog.text
     state.close()
@@ -165,7 +167,7 @@ def test_a_forked_child_does_not_keep_the_lock(tmp_path: Path) -> None:
 def test_a_longer_lease_outlasts_short_lives(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """For twice its time after the last life that had it; an unchanged one is not written again."""
     clock = [1_000]
-    monkeypatch.setattr("vsync.runtime.state_directory.wall_us", lambda: clock[0])
+    monkeypatch.setattr("vsync.runtime.storage.state_directory.wall_us", lambda: clock[0])
 
     def life(lease: int) -> int:
         directory = StateDirectory(tmp_path, "c", 1)
