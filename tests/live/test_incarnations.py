@@ -11,9 +11,8 @@ import vsync
 from dlm.node.service import DlmService
 from tests.live.cores import Cores
 from tests.waiting import until
-from vsync.core.core import Core, StoreIncarnation
+from vsync.core.core import NEW_INCARNATIONS, Core, StoreIncarnation
 from vsync.core.flight_recorder import Recorder, Recording
-from vsync.core.incarnations import NEW_INCARNATIONS
 from vsync.helpers.clock import wall_us
 from vsync.ring.outputs import LogEvent, Send
 from vsync.runtime.storage.state_directory import StateDirectory

@@ -7,8 +7,7 @@ from types import SimpleNamespace
 from typing import Any
 
 from vsync.core.core import CoreOutput, Push, Reply
-from vsync.core.overload import Admission
-from vsync.core.under_way import UnderWay
+from vsync.core.overload import Admission, UnderWay
 from vsync.ring.outputs import LogEvent, Stopped
 from vsync.service import Credentials, Service
 from vsync.services.status import StatusService

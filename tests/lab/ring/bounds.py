@@ -35,7 +35,7 @@ from typing import Any
 
 from tests.lab.ring.liveness_rules import views_to_merge
 from tests.lab.ring.simulator.options import Options
-from vsync.ring.membership.backoff import MAX_BACKOFF
+from vsync.ring.membership.admission import MAX_BACKOFF
 from vsync.ring.ordering import forwarding
 from vsync.ring.ordering.window import MAX_OUTSTANDING, PACKETS_PER_VISIT
 from vsync.ring.states import HOLD_TIMER

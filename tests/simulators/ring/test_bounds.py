@@ -117,7 +117,7 @@ def apart_for(tokens: int) -> float:
 class TestConvergence:
     def test_the_longest_back_off_fits(self, monkeypatch: pytest.MonkeyPatch) -> None:
         assert 0.5 < max(apart_for(tokens) for tokens in range(20, 30)) <= 1
-        monkeypatch.setattr("vsync.ring.membership.backoff.MAX_BACKOFF", 40)
+        monkeypatch.setattr("vsync.ring.membership.admission.MAX_BACKOFF", 40)
         with pytest.raises(Violation, match="EVS-E26"):
             for tokens in range(20, 40, 3):
                 apart_for(tokens)

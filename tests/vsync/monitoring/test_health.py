@@ -22,7 +22,7 @@ from vsync.monitoring.health.uncertainty import UNCERTAINTY
 from vsync.monitoring.health.upgrades import pending_restart
 from vsync.monitoring.metrics.node import NODE
 from vsync.ring.states import Reason
-from vsync.services.view_history import ViewHistory
+from vsync.services.status import ViewHistory
 from vsync.types.status.problem import HINTS, Problem
 from vsync.types.views import ClusterConfig, Member, Peer, QuorumResult, RingId, View
 from vsync.wire.call_frame import Symptom

@@ -7,7 +7,7 @@ import pytest
 from tests.lab.ring.simulator.cluster import SimCluster
 from tests.lab.ring.simulator.host import SESSION
 from vsync.quorum.default_settings import FILE_DEFAULTS, defaults_of
-from vsync.services.settings import file_differences
+from vsync.services.nodes import file_differences
 from vsync.types.settings import ANSWER, KEEP, Settings
 from vsync.types.views import NO_RING, Entry, Member
 

@@ -8,7 +8,7 @@ from tests.vsync.replicas.programs import Log, blocked, calls_of, listed, member
 from tests.waiting import until
 from vsync import MISSING, ReplicatedDict
 from vsync.replicas import admin
-from vsync.services.states import catalog, description, quotas, service
+from vsync.services.states import catalog, quotas, service
 
 
 @pytest.fixture
@@ -24,7 +24,7 @@ def discard(node, name):
 
 @pytest.mark.parametrize("blocks", [1, 100], ids=["several plans", "one plan"])
 def test_a_new_dictionary_reports_its_entries_and_not_their_history(nodes, name, monkeypatch, blocks):
-    monkeypatch.setattr(description, "BLOCKS_AT_ONCE", blocks)
+    monkeypatch.setattr(service, "BLOCKS_AT_ONCE", blocks)
     monkeypatch.setattr(catalog, "TAIL_BYTES", 100)
     changes = []
     with ReplicatedDict(nodes[1], name) as one:

@@ -10,7 +10,7 @@ import pytest
 from tests.vsync.some_facts import FACTS
 from vsync.cli import render_facts
 from vsync.runtime.overview import Overview
-from vsync.services.view_history import VIEWS, ViewHistory
+from vsync.services.status import VIEWS, ViewHistory
 from vsync.transport.node_facts import FactExchange, decode_facts, encode_facts
 from vsync.types.views import ClusterConfig, Member, Peer, QuorumResult, RingId, View
 

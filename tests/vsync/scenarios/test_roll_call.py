@@ -8,8 +8,8 @@ from tests.lab.ring.frame_faults import TYPE_AT
 from tests.vsync.scenarios.broken_paths import both, primary
 from tests.vsync.scenarios.sick_nodes import isolate, kill, running, stayed_together, total, until_primary
 from vsync.ring.roll_call.state import RollCall
+from vsync.ring.roll_call.time_budget import Evidence
 from vsync.ring.roll_call.times import pace_of
-from vsync.ring.roll_call.verdict import Evidence
 from vsync.types.presets import CALM
 from vsync.types.settings import QuorumConfig
 from vsync.types.timing import Timing

@@ -146,7 +146,7 @@ def test_a_node_with_a_bad_disk_fetches_the_blocks_that_its_programs_need(begin,
 
 
 def test_a_node_keeps_fetched_blocks_that_exceed_its_bound_for_unwritten_ones(begin):
-    operator, a, _, c = begin({**BLOCKS, "vsync.services.states.own_copy.UNWRITTEN_BYTES": 0})
+    operator, a, _, c = begin({**BLOCKS, "vsync.services.states.log.UNWRITTEN_BYTES": 0})
     operator.kill([c])
     assert outcome(operator, a, "write") == "ok"
     c.start()

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from bisect import bisect_right
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Any
 
@@ -11,8 +12,8 @@ from vsync.helpers.shapes import PAIR, fits
 from vsync.service import Credentials, Host, Service
 from vsync.services.groups.access import READ, USE, Access, Rules
 from vsync.services.groups.deferred_work import Backlog
+from vsync.services.groups.epochs import has_write
 from vsync.services.groups.group import Group
-from vsync.services.groups.listing import OnListed, collect
 from vsync.services.groups.local_members import Client, Clients, Membership, WaitingSend, Watch
 from vsync.services.groups.messages import (
     BATCH,
@@ -26,13 +27,13 @@ from vsync.services.groups.messages import (
     decode,
     encode,
     is_batch,
+    pack,
 )
 from vsync.services.groups.replica_survey import MAX_REPLICAS, Surveys, replicas_of
 from vsync.services.groups.restarts import Restarts
 from vsync.services.groups.stored import Stored, StoreReplicas
 from vsync.services.groups.stream import Stream
-from vsync.services.groups.table import Table
-from vsync.services.groups.writes import has_write
+from vsync.services.groups.table import ROWS_PER_UNIT, Table
 from vsync.services.known_arguments import GROUP
 from vsync.types.views import FILE_IDS, MAX_MESSAGE, REPLICA_DATA, Member, View, is_member_data
 from vsync.wire.versions import CLAIMS_ASIDE
@@ -487,3 +488,33 @@ def _safe(client: Client, group: str, args: Args) -> bool:
     if order not in ("agreed", "safe"):
         raise RequestFailed("invalid", "order must be 'agreed' or 'safe'")
     return bool(order == "safe")
+
+
+# -- listing ---------------------------------------------------------------------------------------------------
+# The groups that a user may see, with their members: as many as fit into one reply.
+
+MAX_BYTES = 2_000_000  #: a frame has 2 MiB, and the rest of a status needs some
+
+#: Takes the members by group, and whether more groups follow.
+OnListed = Callable[[dict[str, Any], bool], None]
+
+
+def collect(
+    table: Table, visible: Callable[[Group], bool], after: str, most: int | None, done: OnListed
+) -> Iterator[int]:
+    """List up to ``most`` groups whose names follow ``after``, in order. Yields its units of work."""
+    names = sorted(table.groups)
+    yield len(names) // 32
+    found: dict[str, Any] = {}
+    size = 0
+    for name in names[bisect_right(names, after) :]:
+        group = table.get(name)
+        if group.members and visible(group):
+            members = group.listed()
+            size += len(pack(name, members))
+            if found and (size > MAX_BYTES or len(found) == most):
+                done(found, True)
+                return
+            found[name] = members
+        yield 1 + len(group.members) // ROWS_PER_UNIT
+    done(found, False)

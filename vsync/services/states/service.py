@@ -7,25 +7,27 @@ from functools import partial
 from typing import Any, cast
 
 from vsync.errors import Backpressure, RequestFailed
+from vsync.helpers.shapes import COUNT, either, fits
 from vsync.helpers.text import size_text
 from vsync.service import Host, Service
 from vsync.services.groups.access import READ, USE, Access
+from vsync.services.groups.service import NAME_LIMIT
 from vsync.services.host import NodeHost, check_administrator
 from vsync.services.known_arguments import STATES
-from vsync.services.states import description, messages, start
-from vsync.services.states.arguments import checked_name
+from vsync.services.states import log as start
+from vsync.services.states import messages
 from vsync.services.states.catalog import USED, Change
 from vsync.services.states.followers import CREDIT_BYTES, SERVICE, Follower, Followers, Request
 from vsync.services.states.former_states import Former
 from vsync.services.states.log import Log
-from vsync.services.states.messages import NOWHERE, Message, Place
+from vsync.services.states.messages import NOWHERE, PLACE, Message, Place, is_list_of_bytes
 from vsync.services.states.quotas import LOW_ROOM, Quotas
 from vsync.services.states.reads import Action
-from vsync.services.states.state import State
+from vsync.services.states.state import LOG, State
 from vsync.store.blocks import RESERVE_BYTES
 from vsync.store.store import Store
-from vsync.types.status.states import StatesStatus
-from vsync.types.views import MAX_MESSAGE, Member, View
+from vsync.types.status.states import StateRow, StatesStatus
+from vsync.types.views import MAX_MESSAGE, Member, RingId, View
 
 PERMISSIONS = 0o660  #: of a new state, unless its creator asks for others
 UPLOAD_US = 30_000_000  #: A member that is present may pause its upload for so long before another one takes over.
@@ -251,7 +253,7 @@ class StateService(Service):
         else:
             history = tuple(args.get("generation") or ()), args.get("reloads")
             index = args.get("index") if history == (state.generation, state.reloads) else None
-            found |= description.plan(state, index, args.get("avoid") or b"", args["writer"])
+            found |= plan(state, index, args.get("avoid") or b"", args["writer"])
             found |= {"generation": state.generation, "reloads": state.reloads, "index": state.index}
             found |= {"version": state.version, "is_resumed": state.is_resumed}
             credit = 0 if found["last"] else CREDIT_BYTES
@@ -418,7 +420,7 @@ class StateService(Service):
             for name in names[:LISTED_AT_ONCE]:
                 state = catalog.states.get(name)
                 limit = 0 if state is None else self._quotas.limit_of(state)
-                rows.append(description.listed(name, state, self._former.why_lost(name), limit))
+                rows.append(listed(name, state, self._former.why_lost(name), limit))
             page = {"states": rows, "more": len(names) > len(rows), "doubt": catalog.doubt}
             self.log.when_confirmed(partial(self._followers.answer, request, page))
 
@@ -437,3 +439,108 @@ class StateService(Service):
             "full_disks": self.store.trouble(),
         }
         return dict(status)
+
+
+# -- arguments -------------------------------------------------------------------------------------------------
+# The verbs of the service ``states``, and the shapes of their arguments. ``docs/ipc.md`` says what they mean.
+
+_VERSION, _PERMISSIONS = range(1 << 31), either(None, range(0o600, 0o1000))
+_WITHOUT_NAME = ("ls", "accept_loss")
+
+
+def _is_id(value: object) -> bool:
+    return type(value) is bytes and 0 < len(value) <= 16
+
+
+def _is_piece(value: object) -> bool:
+    return type(value) is bytes and 0 < len(value) <= MAX_MESSAGE
+
+
+#: An argument that fits ``None`` may be omitted.
+_ARGUMENTS: Mapping[str, Mapping[str, Any]] = {
+    "follow": {
+        "writer": _is_id, "generation": either(None, PLACE), "reloads": either(None, COUNT),
+        "index": either(None, COUNT), "avoid": either(None, _is_id), "permissions": _PERMISSIONS,
+        "files": either(None, [COUNT]), "used": either(None, [(str, PLACE)]),
+    },
+    "block": {"key": bytes},
+    "sync": {},
+    "write": {"serial": COUNT, "seen": COUNT, "version": _VERSION, "writes": is_list_of_bytes},
+    "verdict": {
+        "index": COUNT, "seen": COUNT, "raised": lambda value: fits(value, [COUNT]) and len(value) <= 10_000,
+        "text": lambda value: type(value) is str and len(value) <= 300,
+    },
+    "claim": {"upload": _is_id, "permissions": _PERMISSIONS},
+    "abandon": {"upload": _is_id},
+    "piece": {"upload": _is_id, "number": COUNT, "data": _is_piece},
+    "seal": {"upload": _is_id, "pieces": COUNT, "base": COUNT},
+    "begin": {"upload": _is_id, "pieces": COUNT, "extra": COUNT, "version": _VERSION, "since": PLACE},
+    "resume": {},
+    "delete": {"generation": either(None, PLACE)},
+    "discard": {},
+    "ls": {"after": either(None, str)},
+    "accept_loss": {},
+}  # fmt: skip
+
+
+def checked_name(verb: str, args: Mapping[str, Any]) -> str:
+    """Return the name of the state that a request is about, if any. Raises ``RequestFailed`` for a wrong one."""
+    if verb not in _ARGUMENTS:
+        raise RequestFailed("unknown_verb", f"the service states supports {', '.join(_ARGUMENTS)}, not {verb!r}")
+    for key, shape in _ARGUMENTS[verb].items():
+        if not fits(args.get(key), shape):
+            raise RequestFailed("invalid", f"the argument {key} of {verb} is missing or wrong")
+    if verb in _WITHOUT_NAME:
+        return ""
+    name = args.get("group")
+    if type(name) is not str or not 0 < len(name.encode()) <= NAME_LIMIT:
+        raise RequestFailed("invalid", f"the name of a state must be 1..{NAME_LIMIT} bytes of text")
+    return name
+
+
+# -- description -----------------------------------------------------------------------------------------------
+# What programs and operators are told about a state (``docs/ipc.md``).
+
+BLOCKS_AT_ONCE = 4096  #: keys in one reply
+
+
+def plan(state: State, index: int | None, avoid: bytes, writer: bytes) -> dict[str, Any]:
+    """Return what a copy with the entries up to ``index`` must load and read to be up to date.
+
+    It gets a checkpoint if the log no longer reaches back that far. ``avoid`` is one that it could not load.
+    """
+    found: dict[str, Any] = {"written": state.writers.get(writer), "forgotten": state.forgotten}
+    if index is None or not state.checkpoints[0].base <= index <= state.index:
+        checkpoint = state.checkpoints[0 if avoid == state.checkpoints[-1].upload else -1]
+        index = checkpoint.base
+        found["checkpoint"] = {
+            "id": checkpoint.upload, "base": index, "pieces": state.keys_of(checkpoint.upload),
+            "extra": checkpoint.extra, "has_older": checkpoint is not state.checkpoints[0],
+        }  # fmt: skip
+    keys = state.keys_of(LOG, index) if index < state.index else []
+    is_all = len(keys) <= BLOCKS_AT_ONCE
+    tail = state.tail if is_all and index < state.index else b""
+    return found | {"blocks": keys[:BLOCKS_AT_ONCE], "tail": tail, "last": not is_all}
+
+
+def generation_text(generation: Place) -> str:
+    """Return a generation as programs show it."""
+    return f"{RingId(*generation[:2])}:{generation[2]}"
+
+
+def listed(name: str, state: State | None, lost: str, limit: int) -> StateRow:
+    """Return the row of a listing. A name without a state has only been used by 0.6.0."""
+    return {
+        "name": name,
+        "exists": state is not None and state.exists,
+        "lost": lost,
+        "owner": None if state is None else state.access.uid,
+        "group": None if state is None else state.access.gid,
+        "permissions": None if state is None else state.access.permissions,
+        "generation": generation_text(state.generation) if state is not None and state.exists else "",
+        "version": 0 if state is None else state.version,
+        "size": 0 if state is None else state.size,
+        "log_size": 0 if state is None else state.unsaved,
+        "limit": limit,
+        "checkpoints": 0 if state is None else len(state.checkpoints),
+    }

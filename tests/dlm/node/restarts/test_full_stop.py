@@ -10,7 +10,7 @@ from tests.dlm.keeping import FOREVER, KEEP_S, LEASE_S, KeepStage
 from tests.lab.locks.swarm.mutants import MUTANTS
 from tests.mutation import fails_with, named, reverted
 from vsync.cluster.management.own_node import standing_of
-from vsync.core import departure
+from vsync.core import core
 from vsync.service import Undelivered
 
 
@@ -232,7 +232,7 @@ def test_a_node_does_not_wait_for_the_goodbye_of_another_if_a_quorum_stays():
 
 
 def test_a_node_waits_for_a_goodbye_that_takes_longer_than_its_own_patience(monkeypatch):
-    monkeypatch.setattr(departure, "LEAVE_PATIENCE", round(LEASE_S / 4 * 1e6))  # as with a lease of 8 s
+    monkeypatch.setattr(core, "LEAVE_PATIENCE", round(LEASE_S / 4 * 1e6))  # as with a lease of 8 s
     stage = KeepStage()
     local = stage.program(3)
     stage.call(local, lambda: local.client.create_space("disks", recovery=True))

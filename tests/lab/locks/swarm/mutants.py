@@ -52,7 +52,7 @@ from tests.lab.ring.mutants import FIRST, Mutant
 from tests.lab.ring.tools.mutant_rates import print_rates
 from vsync.config import new_cluster
 from vsync.core import saved_state
-from vsync.core.departure import Departure
+from vsync.core.core import Departure
 from vsync.ipc.remote.pace import Pace
 from vsync.ring.ordering.window import RingWindow
 

@@ -13,8 +13,7 @@ from tests.lab.ring.groups.seeds import run_seed
 from tests.lab.ring.mutants import FIRST, Mutant
 from tests.lab.ring.tools.mutant_rates import print_rates
 from vsync.services.groups.deferred_work import Backlog
-from vsync.services.groups.merge import Merge
-from vsync.services.groups.stream import Stream
+from vsync.services.groups.stream import Merge, Stream
 from vsync.services.groups.table import Table
 
 MUTANTS = (

@@ -14,10 +14,9 @@ from tests.lab.ring.states.seeds import run_seed
 from tests.lab.ring.tools.mutant_rates import print_rates
 from vsync.replicas.applier import Applier
 from vsync.replicas.own_calls import Outbox
-from vsync.services.states import start
+from vsync.services.states import log
 from vsync.services.states.catalog import Catalog
-from vsync.services.states.log import Log
-from vsync.services.states.own_copy import OwnCopy
+from vsync.services.states.log import Log, OwnCopy
 from vsync.services.states.reads import Reads
 from vsync.store import copies
 from vsync.store.store import Store
@@ -30,7 +29,7 @@ MUTANTS = (
         (Log._apply, "self._actions.append((position, size, action))",
             "self._actions.appendleft((0, size, action)); self._release()")),
     Mutant("states: the copy with the highest position continues", "STATE-ORDER",
-        (start.start_of, "best = newest_usable(view, key)", "best = max(stamps.values(), key=lambda x: x[1])")),
+        (log.start_of, "best = newest_usable(view, key)", "best = max(stamps.values(), key=lambda x: x[1])")),
     Mutant("states: a view continues without a quorum of copies", "STATE-ORDER",
         (copies._have_all_changes, FIRST, "return True")),
     Mutant("states: last_man_standing takes a majority of old copies", "STATE-STALE",

@@ -16,7 +16,7 @@ from vsync.config.groups import read_groups
 from vsync.config.table import Section
 from vsync.errors import ConfigError, NotMember, RequestFailed
 from vsync.service import Credentials
-from vsync.services.groups import listing, local_members
+from vsync.services.groups import local_members, service
 from vsync.transport.in_memory import MemoryHub
 from vsync.types.limits import Limit
 
@@ -185,7 +185,7 @@ def test_each_user_has_a_share(monkeypatch, verb, undo):
 
 
 def test_through_the_client(monkeypatch):
-    monkeypatch.setattr(listing, "MAX_BYTES", 1)
+    monkeypatch.setattr(service, "MAX_BYTES", 1)
     node = vsync.Node(config=alone(), transport=MemoryHub().transport(1), services=[])
     with node, vsync.Client(node.channel()) as client, node.join("g", permissions=0o600):
         with pytest.raises(RequestFailed, match=f"exists with owner {os.getuid()}:"):

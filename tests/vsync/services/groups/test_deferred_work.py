@@ -7,7 +7,8 @@ import pytest
 from tests.vsync.group_bus import Bus, packed
 from vsync.client.events import View
 from vsync.client.view_changes import ViewChange
-from vsync.services.groups import deferred_work, listing
+from vsync.services.groups import deferred_work
+from vsync.services.groups import service as listing
 from vsync.services.groups.service import BEHIND
 from vsync.services.groups.table import STEP
 

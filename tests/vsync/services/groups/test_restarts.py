@@ -14,10 +14,9 @@ from vsync.core.core import Core
 from vsync.replicas.importing.snapshot_file import place_of
 from vsync.ring.state_record import StateRecord
 from vsync.service import Credentials
-from vsync.services.groups.epochs import END_OF_RING, Epoch, Epochs, _Record
+from vsync.services.groups.epochs import END_OF_RING, Epoch, Epochs, _Record, has_write
 from vsync.services.groups.restarts import HOLD_US
 from vsync.services.groups.stream import Stream
-from vsync.services.groups.writes import has_write
 from vsync.types.views import FILE_IDS, REPLICA_DATA
 
 EMPTY, PROBE = (0, 0, 0), (0, 0, 1)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.live.cores import Cores
-from vsync.core.under_way import UnderWay
+from vsync.core.overload import UnderWay
 from vsync.service import Credentials
 from vsync.types import limits
 

@@ -5,7 +5,7 @@ import pytest
 from tests.live.cores import Cores
 from vsync.ipc.framing import MAX_IPC_FRAME, encode
 from vsync.service import Credentials
-from vsync.services.row_pages import PAGE_ROWS
+from vsync.services.status import PAGE_ROWS
 
 
 @pytest.mark.parametrize(("count", "size"), [(2 * PAGE_ROWS + 1, 1), (100, 65_536)])

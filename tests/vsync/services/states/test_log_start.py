@@ -4,7 +4,7 @@ import pytest
 
 from tests.vsync.store_views import KEY, LOST, copy, view_of
 from vsync.quorum.policy import PolicyFlags
-from vsync.services.states.start import start_of
+from vsync.services.states.log import start_of
 from vsync.store.blocks import Blocks, key_of
 
 
