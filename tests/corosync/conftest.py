@@ -10,7 +10,7 @@ import vsync
 from tests.corosync.fake_libraries import Corosync
 from tests.corosync.settings import KEY, NODES
 from tests.timers import timers
-from vsync.transport.corosync import attendant
+from vsync.transport.corosync import transport
 from vsync.transport.corosync.transport import CorosyncTransport
 from vsync.types.views import ClusterConfig, Peer
 
@@ -34,9 +34,9 @@ class Hosts:
 
 @pytest.fixture
 def hosts(monkeypatch):
-    monkeypatch.setattr(attendant, "RETRY_S", 0.01)
-    monkeypatch.setattr(attendant, "WAIT_S", 30)  # so a busy machine, too, has connected or left in time
-    monkeypatch.setattr(attendant, "TIMERS_S", 0.05)
+    monkeypatch.setattr(transport, "RETRY_S", 0.01)
+    monkeypatch.setattr(transport, "WAIT_S", 30)  # so a busy machine, too, has connected or left in time
+    monkeypatch.setattr(transport, "TIMERS_S", 0.05)
     monkeypatch.setattr("vsync.transport.corosync.transport.LOOK_US", 10_000)
     with contextlib.ExitStack() as stack:
         made = Hosts(stack)

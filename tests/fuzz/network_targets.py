@@ -31,7 +31,7 @@ from vsync.transport import redundant, udp
 from vsync.transport.bundles import BUNDLE_MAGIC, encode_bundle
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.config import TransportConfig
-from vsync.transport.corosync.envelopes import Envelopes
+from vsync.transport.corosync.transport import Envelopes
 from vsync.transport.datagrams import pieces
 from vsync.transport.key_change import Fingerprints, Keys, encode_notice
 from vsync.transport.link_monitor import LinkTiming

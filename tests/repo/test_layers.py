@@ -73,7 +73,7 @@ PURE = (
     "vsync.wire", "vsync.quorum", "vsync.store", "vsync.ring", "vsync.services", "vsync.core", "vsync.config.table",
     "vsync.errors", "vsync.types.node_list", "vsync.service", "vsync.types.settings", "vsync.helpers.text", "vsync.types.timing",
     "vsync.types.views", "vsync.types.limits", "vsync.helpers.shapes", "vsync.types.manual_membership", "vsync.monitoring.health",
-    "vsync.types.status", "vsync.helpers.lately", "vsync.transport.quality.loss", "vsync.transport.quality.size_probe",
+    "vsync.types.status", "vsync.helpers.lately", "vsync.transport.quality.sampling", "vsync.transport.quality.sampling",
     "vsync.transport.datagrams.pieces", "vsync.helpers.shared_words",
     "vsync.ipc.remote.handshakes", "vsync.types.presets", "vsync.formats",
     "dlm.protocol.idle_page", "dlm.protocol.restart_limits", "dlm.protocol.keep_secrets", "vsync.ipc.remote.lease", "vsync.helpers.arguments",

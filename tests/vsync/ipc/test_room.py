@@ -14,7 +14,7 @@ from tests.vsync.served import Served
 from tests.waiting import until
 from vsync.core.core import Push, Reply
 from vsync.errors import NotConnected, RequestFailed
-from vsync.ipc import server, socket_session, turns
+from vsync.ipc import server, socket_session
 from vsync.ipc.framing import encode
 from vsync.ipc.socket_channel import connect
 from vsync.types import limits
@@ -184,7 +184,7 @@ def test_a_single_request_does_not_wait_behind_a_flood(start, uid, burst):
     until(lambda: len(host.core.requests) == 150 * burst + 1)
     assert [request[3] for request in host.core.requests].index(
         "single"
-    ) <= server.FRAMES_PER_TURN + turns.FRAMES_IF_BUSY
+    ) <= server.FRAMES_PER_TURN + socket_session.FRAMES_IF_BUSY
 
 
 def test_a_request_does_not_wait_behind_the_greetings_of_its_user(start):

@@ -6,8 +6,7 @@ import pytest
 
 from vsync.transport.address import is_lost
 from vsync.transport.link_monitor import PeerLinks
-from vsync.transport.quality.loss import SAMPLES, LossMeter
-from vsync.transport.quality.size_probe import PROOF, REPAIRED, URGENT_US, SizeProbe
+from vsync.transport.quality.sampling import PROOF, REPAIRED, SAMPLES, URGENT_US, LossMeter, SizeProbe
 from vsync.transport.quality.tcp import TcpConnection
 from vsync.transport.udp_encryption import WINDOW, ReplayWindow
 

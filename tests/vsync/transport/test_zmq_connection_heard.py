@@ -11,7 +11,7 @@ from tests.vsync.transport.seals import KEY, OTHER
 from vsync.helpers.clock import boot_us
 from vsync.transport.config import TransportConfig, open_transport
 from vsync.transport.link_monitor import NEVER
-from vsync.transport.quality.outage import ATTEMPT_US, REST_US, SINGLE_US, OutageWatch
+from vsync.transport.quality.tcp import ATTEMPT_US, REST_US, SINGLE_US, OutageWatch
 from vsync.transport.zmq_connection import Connection
 
 SECOND = 1_000_000

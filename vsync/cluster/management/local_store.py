@@ -14,8 +14,7 @@ from vsync.cluster.management.own_node import OwnNode, Standing
 from vsync.errors import NotConnected, RequestFailed
 from vsync.helpers.logs import get_logger
 from vsync.ipc.remote.key_list import ClientKey, KeyList
-from vsync.ipc.remote.key_watch import Admitted
-from vsync.ipc.remote.stored_lists import StoredLists
+from vsync.ipc.remote.key_watch import Admitted, StoredLists
 from vsync.ipc.remote.tls import node_context
 from vsync.types.node_list import NodeList
 

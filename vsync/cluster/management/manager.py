@@ -17,7 +17,7 @@ from vsync.cluster.management.local_store import LocalStore
 from vsync.cluster.management.lookout import Lookout
 from vsync.cluster.management.member_calls import Members
 from vsync.cluster.management.own_node import OwnNode
-from vsync.ipc.remote.stored_lists import StoredLists
+from vsync.ipc.remote.key_watch import StoredLists
 
 
 class Management:

@@ -13,7 +13,7 @@ from vsync.cluster.management.own_node import OwnNode
 from vsync.core.core import Core
 from vsync.errors import NotConnected, RequestFailed, VsyncError
 from vsync.ipc.local import LocalChannel, LocalHost
-from vsync.ipc.remote.stored_lists import StoredLists
+from vsync.ipc.remote.key_watch import StoredLists
 from vsync.ipc.reply import run_blocking
 from vsync.quorum.due_votes import still_due
 from vsync.transport.config import TransportConfig

@@ -5,9 +5,12 @@ from __future__ import annotations
 import contextlib
 import errno
 import os
+import secrets
 import select
 import socket
-from collections.abc import Sequence
+import threading
+from collections import deque
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import Any
@@ -16,21 +19,20 @@ from vsync.errors import FrameError, TransportError
 from vsync.helpers.clock import boot_us
 from vsync.helpers.forked import close_in_child
 from vsync.helpers.logs import get_logger
+from vsync.helpers.shapes import unpacked
 from vsync.transport import Hosted
 from vsync.transport.bundles import Outgoing
 from vsync.transport.config import TransportConfig
-from vsync.transport.corosync.attendant import NO_ANSWER, Attendant
-from vsync.transport.corosync.envelopes import Envelopes
-from vsync.transport.corosync.library import Connection, Libraries, load
-from vsync.transport.corosync.outbox import Outbox
+from vsync.transport.corosync.library import Connection, Libraries, NotAdmitted, load
 from vsync.transport.key_change import Keys
 from vsync.transport.link_monitor import NEVER, LinkTiming
 from vsync.transport.redundant import BATCH, LINK_MAGIC, RedundantLinks
+from vsync.transport.udp_encryption import AuthenticationFailed, Decryptor, Encryptor, new_salt
 from vsync.types.status.node import Corosync
 from vsync.types.status.problem import Problem
 from vsync.types.timing import Timing
 from vsync.types.views import ClusterConfig, Peer
-from vsync.wire.frames import TOKEN
+from vsync.wire.frames import TOKEN, pack
 
 PACKET_BYTES = 60_000
 LOOK_US = 200_000  #: between two looks at the connection
@@ -313,3 +315,192 @@ def _claim(tag: int, node: int) -> socket.socket:
         taken = f"node {node} is already running on this host: stop the process bound to @{name} (ss -xap)"
         raise TransportError(taken if e.errno == errno.EADDRINUSE else f"@{name}: {e.strerror}") from e
     return claim
+
+
+# -- attendant -------------------------------------------------------------------------------------------------
+# The thread that makes all calls which wait for corosync. So a daemon that stands still never stops the node.
+
+RETRY_S = 0.2
+NOT_ADMITTED_S = 15.0  #: the pause doubles up to this while corosync refuses the user, as it logs each attempt
+TIMERS_S = 2.0  #: between two looks at corosync's timers, which change when it reloads its file
+WAIT_S = 1.0  #: for the first attempt, and for the end
+NO_ANSWER = "corosync does not answer"
+
+
+class Attendant:
+    """Opens a connection and offers it. When it is given back, closes it and opens the next one."""
+
+    def __init__(self, connect: Callable[[], Connection]) -> None:
+        self.offered: Connection | None = None
+        self.problem = NO_ANSWER  #: why none is offered
+        self._connect = connect
+        self._tried, self._back, self._closed = threading.Event(), threading.Event(), threading.Event()
+        self._thread = threading.Thread(target=self._run, name="vsync-corosync", daemon=True)
+        self._thread.start()
+        self._tried.wait(WAIT_S)
+
+    def give_back(self, problem: str) -> None:
+        """The caller does not use the connection any more."""
+        self.offered, self.problem = None, problem
+        self._back.set()
+
+    def close(self) -> None:
+        """The same, for good."""
+        self._closed.set()
+        self._back.set()
+        self._thread.join(WAIT_S)
+
+    def _run(self) -> None:
+        pause = RETRY_S
+        while not self._closed.is_set():
+            try:
+                self._offer(self._connect())
+                pause = RETRY_S
+            except TransportError as e:
+                pause = min(2 * pause, NOT_ADMITTED_S) if isinstance(e, NotAdmitted) else RETRY_S
+                self.problem = str(e)
+                self._tried.set()
+            self._closed.wait(pause)
+
+    def _offer(self, connection: Connection) -> None:
+        self.offered = connection
+        self._tried.set()
+        while not self._back.wait(TIMERS_S):
+            with contextlib.suppress(TransportError):  # the node notices the end of the daemon by itself
+                connection.read_timers()
+        self._back.clear()
+        connection.close()
+
+
+# -- envelopes -------------------------------------------------------------------------------------------------
+# Frames as messages of a process group. Corosync may run without encryption, so they are sealed here.
+#
+# ::
+#
+#     a datagram of ``udp_encryption`` for receiver 0, with msgpack in it: [[[node, …], frame], …]
+#
+# Every member gets every message, so it is sealed once for all. A process is known by its random salt alone:
+# process ids repeat, and incarnations are the ring's business. Its frames count once it has answered a challenge.
+# Each challenge is good for one answer, so nothing that was recorded before passes.
+
+CHALLENGE_US = 250_000  #: between two challenges to one node
+_ALL = 0
+_CHALLENGE, _ANSWER = b"V?", b"V!"
+_SHAPE = [([int], bytes)]
+
+
+class Envelopes:
+    """Seals and opens for node ``me``. ``send`` sends a frame; ``proven`` is told of each new process of a node."""
+
+    def __init__(
+        self, keys: Keys, me: int, send: Callable[[int, bytes], None], proven: Callable[[int], None]
+    ) -> None:
+        self._me, self._send, self._proven = me, send, proven
+        self._encryptor = Encryptor(keys.key, me, 0, new_salt(), _ALL)
+        self._decryptor = Decryptor(keys.key, _ALL, frozenset())
+        self._challenges: dict[int, tuple[bytes, int]] = {}  # by node: the number, and when to repeat it
+        self.admit = self._decryptor.admit
+        self.use(keys)
+
+    def use(self, keys: Keys) -> None:
+        """Go on with these keys."""
+        self._encryptor.use(keys.accepted[0])
+        self._decryptor.accept(keys.accepted)
+
+    def seal(self, outgoing: Outgoing) -> bytes:
+        """Return one message with all these frames."""
+        return self._encryptor.seal(pack(outgoing), b"\0")
+
+    def open(self, node: int, message: bytes, now: int) -> list[bytes]:
+        """Return the frames for this node in a message from ``node``; none if it may be a copy.
+
+        Raises ``FrameError`` with the reason if it is refused.
+        """
+        opened = self._decryptor.open(message)
+        if opened is None:
+            return []
+        if opened[0] != node:
+            raise AuthenticationFailed(f"its message claims to be from node {opened[0]}")
+        try:
+            frames = [frame for to, frame in unpacked(opened[1], _SHAPE) if self._me in to]
+        except ValueError as e:
+            raise FrameError("its message has an unknown format") from e
+        for frame in frames:
+            if frame[:2] == _CHALLENGE:
+                self._send(node, _ANSWER + frame[2:])
+        if self._decryptor.unproven is not None and not self._answers(node, frames, now):
+            return []
+        return [frame for frame in frames if frame[:2] not in (_CHALLENGE, _ANSWER)]
+
+    def _answers(self, node: int, frames: list[bytes], now: int) -> bool:
+        """True if the answer to the challenge is among these. Otherwise ask for it."""
+        number, due = self._challenges.get(node) or (secrets.token_bytes(16), now)
+        if _ANSWER + number in frames:
+            del self._challenges[node]
+            self._decryptor.prove()
+            self._proven(node)
+            return True
+        if now >= due:
+            self._challenges[node] = number, now + CHALLENGE_US
+            self._send(node, _CHALLENGE + number)
+        return False
+
+
+# -- outbox ----------------------------------------------------------------------------------------------------
+# Messages on their way to corosync. Pure: time is an argument, in µs.
+#
+# libcpg spins without end if its daemon has too many unread messages. Each message comes back to its sender, so the
+# outbox counts those that have not, and stops early. Corosync may lose one; the next that comes back stands for it.
+
+WINDOW, WINDOW_BYTES = 64, 512 << 10  #: given to corosync, and not back yet
+WAITING, WAITING_BYTES = 256, 8 << 20
+STALE_US = 1_000_000  #: the ring has repeated an older frame, or does not need it any more
+
+
+class Outbox:
+    """No two messages are equal."""
+
+    def __init__(self) -> None:
+        self.dropped = 0
+        self.under_way: deque[bytes] = deque()
+        self.waiting: deque[tuple[int, bytes]] = deque()
+        self.expected_since: int | None = None  #: since when a message should come back, and none has
+        self._under_way_bytes = self._waiting_bytes = 0
+
+    @property
+    def ready(self) -> bool:
+        """True if a message waits and may be sent."""
+        return bool(self.waiting) and len(self.under_way) < WINDOW and self._under_way_bytes < WINDOW_BYTES
+
+    def add(self, message: bytes, now: int) -> None:
+        """The oldest messages make room for it."""
+        if self.expected_since is None:
+            self.expected_since = now
+        self.waiting.append((now, message))
+        self._waiting_bytes += len(message)
+        while len(self.waiting) > WAITING or self._waiting_bytes > WAITING_BYTES:
+            self._drop()
+
+    def flush(self, send: Callable[[bytes], bool], now: int) -> None:
+        """Send until the window is full or ``send`` returns false."""
+        while len(self.waiting) > 1 and now - self.waiting[0][0] > STALE_US:  # the last one is still expected back
+            self._drop()
+        while self.ready and send(self.waiting[0][1]):
+            self.under_way.append(self._take())
+            self._under_way_bytes += len(self.under_way[-1])
+
+    def came_back(self, message: bytes, now: int) -> None:
+        """Corosync has delivered a message from this host. It may be of another process or connection."""
+        if message in self.under_way:
+            for _ in range(self.under_way.index(message) + 1):
+                self._under_way_bytes -= len(self.under_way.popleft())
+            self.expected_since = now if self.under_way or self.waiting else None
+
+    def _take(self) -> bytes:
+        _, message = self.waiting.popleft()
+        self._waiting_bytes -= len(message)
+        return message
+
+    def _drop(self) -> None:
+        self._take()
+        self.dropped += 1

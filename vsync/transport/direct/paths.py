@@ -14,23 +14,34 @@ the cluster key.
 
 from __future__ import annotations
 
+import contextlib
+import secrets
 import socket
+import struct
 from collections.abc import Callable, Container, Mapping, Sequence
+from dataclasses import dataclass
 from typing import Any, Protocol
 
 from vsync.errors import FrameError
 from vsync.helpers.clock import boot_us
 from vsync.helpers.logs import get_logger
-from vsync.transport.address import Target
+from vsync.transport.address import Target, include_ipv4
 from vsync.transport.bundles import BUNDLE_MAGIC, decode_bundle, encode_bundle
+from vsync.transport.cluster_key import KEY_BYTES, ClusterKey
+from vsync.transport.datagrams.sockets import DatagramReader, open_socket
 from vsync.transport.direct import messages
-from vsync.transport.direct.ports import LEAST_MTU, Ports
-from vsync.transport.direct.proof import PathProof
-from vsync.transport.direct.race import ping_number
-from vsync.transport.direct.sessions import SENDER_AT, SESSION_AT, Sessions
+from vsync.transport.direct.messages import Offer
+from vsync.transport.direct.proof import PathProof, ping_number
 from vsync.transport.redundant import BATCH, LINK_MAGIC
 from vsync.transport.remote_peer import RemotePeer
-from vsync.transport.udp_encryption import OVERHEAD, AuthenticationFailed, Encryptor
+from vsync.transport.udp_encryption import (
+    OVERHEAD,
+    PROCESS_AT,
+    AuthenticationFailed,
+    Decryptor,
+    Encryptor,
+    new_salt,
+)
 from vsync.wire.frames import TOKEN
 
 _IP_HEADERS = 48
@@ -303,3 +314,156 @@ class DirectPaths:
         is_open = self._clock() < path.proof.open_until and path.remote.links.use == path.use
         if not (is_open and self._put(path, path.encryptor.seal(frame, _CHANNEL))):
             self._tcp.send_control(node, frame)
+
+
+# -- ports -----------------------------------------------------------------------------------------------------
+# The UDP sockets of the direct path: one for each address at which the node listens for TCP.
+
+LEAST_MTU = 1280  #: of IPv6; nearly every IPv4 path carries it, too. No datagram of a direct path is larger
+RETRY_US = 2_000_000  #: between two attempts to bind a port
+_MAPPED = "::ffff:"  # prefix of an IPv4 address in an IPv6 socket
+
+
+class Ports:
+    """Opens and closes the sockets. A port that cannot be bound is retried, and is never an error.
+
+    ``changed`` is called after ``readers`` has changed, and before a socket that was removed from it is closed.
+    """
+
+    def __init__(self, changed: Callable[[], None]) -> None:
+        self.readers: dict[int, DatagramReader[bytes]] = {}  #: by descriptor
+        self._changed = changed
+        self._bound: dict[tuple[int, str], socket.socket] = {}  # by link and address
+        self._unbound: dict[tuple[int, str], Target] = {}
+        self._retry_at = 0
+
+    def bind(self, link: int, at: str, listener: int) -> None:
+        """Bind the address of this TCP listener, for which libzmq has resolved any wildcard or interface name."""
+        self._unbound[link, at] = _address_of(listener)
+        if error := self._try_to_bind((link, at)):
+            _log.warning("direct_path_unavailable", link=link, address=at, why=error)
+
+    def unbind(self, link: int, at: str) -> None:
+        """Close the socket at this address, if there is one."""
+        self._unbound.pop((link, at), None)
+        if (sock := self._bound.pop((link, at), None)) is not None:
+            del self.readers[sock.fileno()]
+            self._changed()
+            sock.close()
+
+    def retry(self, now: int) -> None:
+        """Try again to bind the ports that were unavailable, if it is time to."""
+        if self._unbound and now >= self._retry_at:
+            self._retry_at = now + RETRY_US
+            for key in list(self._unbound):
+                self._try_to_bind(key)
+
+    def route(self, link: int, target: Target) -> tuple[socket.socket, tuple[Any, ...]] | None:
+        """Return a socket of this link that can send to ``target``, and the address in the form that it needs."""
+        family, address = target
+        for (its_link, _), sock in self._bound.items():
+            if its_link != link:
+                continue
+            if sock.family == family:
+                return sock, address
+            if family == socket.AF_INET and sock.getsockname()[0] == "::":
+                return sock, (_MAPPED + address[0], address[1])
+        return None
+
+    def close(self) -> None:
+        """Close all sockets. Idempotent."""
+        for sock in self._bound.values():
+            sock.close()
+
+    def _try_to_bind(self, key: tuple[int, str]) -> str:
+        """Return the error, or an empty string."""
+        family, address = self._unbound[key]
+        try:
+            with contextlib.ExitStack() as opened:
+                sock = opened.enter_context(open_socket(family, channel=0))
+                include_ipv4(sock)
+                sock.bind(address)
+                opened.pop_all()
+        except OSError as e:
+            return f"cannot bind the UDP port ({e.strerror}); all frames use TCP"
+        del self._unbound[key]
+        self._bound[key] = sock
+        self.readers[sock.fileno()] = DatagramReader(sock.recv, LEAST_MTU)
+        self._changed()
+        return ""
+
+
+def _address_of(listener: int) -> Target:
+    borrowed = socket.socket(fileno=listener)
+    try:
+        family, address = borrowed.family, borrowed.getsockname()
+    finally:
+        borrowed.detach()
+    if address[0].startswith(_MAPPED):
+        return socket.AF_INET, (address[0].removeprefix(_MAPPED), address[1])
+    return family, address
+
+
+# -- sessions --------------------------------------------------------------------------------------------------
+# The sessions in which this node receives datagrams: one for each peer that has asked for one.
+#
+# The receiver chooses a random key and sends it over TCP, where CURVE protects it. This keeps two properties of the
+# ``zmq`` transport that keys derived from the cluster key would lose: recorded traffic stays secret if the cluster
+# key is stolen later, and nothing that was recorded before the receiver started can be replayed.
+#
+# The datagrams are those of ``udp_encryption``. The number of the session takes the place of the incarnation.
+
+OFFER_US = 50_000  #: at least, between two offers to a peer, because anyone can send a knock
+_SESSION = struct.Struct("!IQ")  # sender, number of the session
+SENDER_AT = slice(PROCESS_AT.start, PROCESS_AT.start + 4)
+SESSION_AT = slice(PROCESS_AT.start, PROCESS_AT.start + _SESSION.size)
+
+
+@dataclass(slots=True)
+class _Session:
+    offer: Offer
+    offer_again_at: int = 0
+    is_outdated: bool = False  #: the peer may have restarted
+
+
+class Sessions:
+    """The sessions of node ``me``. Without a cluster key, datagrams are not encrypted."""
+
+    def __init__(self, me: int, is_encrypted: bool) -> None:
+        self.decryptors: dict[bytes, Decryptor] = {}  #: by the bytes at ``SESSION_AT`` of a datagram
+        self._me, self._is_encrypted = me, is_encrypted
+        self._by_node: dict[int, _Session] = {}
+
+    def offer(self, node: int, now: int) -> Offer | None:
+        """Return the offer for a peer that has no valid session, or ``None`` if it has just been sent one.
+
+        The same session is offered again, so a forged knock cannot end the session that the peer is using.
+        """
+        session = self._by_node.get(node)
+        if session is None or session.is_outdated:
+            self.close(node)
+            offer = Offer(self._me, secrets.randbits(64), secrets.token_bytes(KEY_BYTES))
+            session = self._by_node[node] = _Session(offer)
+            decryptor = Decryptor(self._key(offer), self._me, frozenset({node}))
+            self.decryptors[_SESSION.pack(node, offer.session)] = decryptor
+        if now < session.offer_again_at:
+            return None
+        session.offer_again_at = now + OFFER_US
+        return session.offer
+
+    def accept(self, offer: Offer) -> Encryptor:
+        """Return the encryptor for a peer's offer. Its salt is new, so no nonce repeats if an offer does."""
+        return Encryptor(self._key(offer), self._me, offer.session, new_salt(), offer.sender)
+
+    def outdate(self, node: int) -> None:
+        """Give the peer a new session when it asks next. Datagrams that are in flight are still accepted."""
+        if node in self._by_node:
+            self._by_node[node].is_outdated = True
+
+    def close(self, node: int) -> None:
+        """Refuse the datagrams of this peer's session from now on."""
+        if (session := self._by_node.pop(node, None)) is not None:
+            del self.decryptors[_SESSION.pack(node, session.offer.session)]
+
+    def _key(self, offer: Offer) -> ClusterKey | None:
+        return ClusterKey(offer.secret) if self._is_encrypted else None

@@ -21,7 +21,7 @@ from vsync.cluster.management.manager import Management
 from vsync.cluster.management.messages import SEEKER_VERBS
 from vsync.cluster.management.own_node import ANSWER_S, OwnNode, Standing, standing_of
 from vsync.errors import RequestFailed
-from vsync.ipc.remote.stored_lists import StoredLists
+from vsync.ipc.remote.key_watch import StoredLists
 from vsync.quorum.node_changes import Change
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.config import TransportConfig

@@ -72,7 +72,7 @@ def arrives(receiver, frame):
 def patient(monkeypatch):
     """A busy machine must not close a path in the middle of a test."""
     monkeypatch.setattr("vsync.transport.link_monitor.Link.patience", 1_000_000)
-    monkeypatch.setattr("vsync.transport.direct.ports.RETRY_US", 0)
+    monkeypatch.setattr("vsync.transport.direct.paths.RETRY_US", 0)
 
 
 @pytest.fixture
@@ -196,8 +196,8 @@ def test_a_path_whose_probes_lose_against_real_pings_is_suspended(pair, monkeypa
             tap._put(a._direct._paths[2], held.pop())
         return proof.races.is_slow
 
-    monkeypatch.setattr("vsync.transport.direct.race.LAG_US", 1)
-    monkeypatch.setattr("vsync.transport.direct.race.FACTOR", 1)
+    monkeypatch.setattr("vsync.transport.direct.proof.LAG_US", 1)
+    monkeypatch.setattr("vsync.transport.direct.proof.FACTOR", 1)
     monkeypatch.setattr("vsync.transport.direct.proof.LOSS_COST", 0)
     a, b = pair
     tap, proof, held, pongs = Tap(a), a._direct._paths[2].proof, [], []

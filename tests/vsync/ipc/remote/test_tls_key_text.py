@@ -23,7 +23,7 @@ import vsync.cli
 from tests.lab.ring.remote_access import RemoteAccess
 from tests.timers import LiveCluster
 from vsync.ipc.remote import tls
-from vsync.ipc.remote.key_text import KEY_VARIABLE, KeyText
+from vsync.ipc.remote.tls import KEY_VARIABLE, KeyText
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
