@@ -8,7 +8,7 @@ import inspect
 import pytest
 
 from tests.lab.ring.mutants import Mutant
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 
 __all__ = ["IN_TESTS", "case_id", "fails_with", "named", "reverted"]
 

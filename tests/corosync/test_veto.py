@@ -11,7 +11,7 @@ from tests.lab.ring.simulator.options import draw
 from tests.lab.ring.simulator.plugin import Plugin
 from tests.lab.ring.simulator.run import run
 from vsync.ring import State
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 
 
 @pytest.mark.parametrize("state", [State.GATHER, State.COMMIT, State.RECOVERY, State.OPERATIONAL])

@@ -22,7 +22,7 @@ from tests.fuzz.mutation import flipped, mutated
 from tests.fuzz.target import Target
 from tests.fuzz.traffic import NAME, SECOND, config, story
 from tests.vsync.some_facts import FACTS
-from vsync.cli import render_facts
+from vsync.cli import render
 from vsync.core.commit_entry import decode_payload
 from vsync.errors import FrameError
 from vsync.ring.state_record import StateRecord
@@ -237,7 +237,7 @@ class FactNotices(Target):
         list(exchange.notices({2, 3}, now))
         seen = Overview(config(1), exchange, FACTS, {}, 0, now)
         status = {"facts": list(seen.rows.values()), "absent": seen.absent(()), "transport": {"links": []}}
-        return bool(packb([status, *render_facts.troubles(status), *render_facts.matrix(status)]))
+        return bool(packb([status, *render.troubles(status), *render.matrix(status)]))
 
 
 class _Udp(udp.UdpTransport):

@@ -15,8 +15,7 @@ import vsync
 from tests.timers import LiveCluster
 from tests.waiting import until
 from vsync.cli import run
-from vsync.client.probe import probe
-from vsync.client.process_state import holder_of
+from vsync.client.probe import holder_of, probe
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 

@@ -16,7 +16,7 @@ import pytest
 
 from tests.frameworks.pages import ROOT
 from vsync import __version__
-from vsync.testing.ports import free_ports
+from vsync.testing.local_cluster import free_ports
 
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())
 VERSION = __version__

@@ -229,7 +229,7 @@ def test_a_failure_of_a_core_leaves_no_client_waiting():
 
 def test_a_cluster_in_memory_uses_up_no_ports(monkeypatch):
     """A process is given each port only once, and a suite may have thousands of tests."""
-    monkeypatch.setattr("vsync.testing.ports.PORTS", range(0))
+    monkeypatch.setattr("vsync.testing.local_cluster.PORTS", range(0))
     with MemoryCluster(1) as cluster:
         assert cluster.connect().try_lock("x")
 

@@ -3,15 +3,53 @@
 from __future__ import annotations
 
 import time
+from bisect import bisect_left, insort
 from collections.abc import Iterator, Mapping
+from operator import attrgetter
 from queue import Empty, SimpleQueue
 from typing import Any
 
-from vsync.client.events import Message, StateEvent, View
-from vsync.client.view_changes import ViewChange
+from vsync.client.events import Message, Process, StateEvent, View
 from vsync.errors import NotConnected, NotMember, RequestFailed, VsyncError
 from vsync.helpers.timeouts import seconds_to_wait
 from vsync.ipc.reply import Signal, wait_until
+
+# -- view changes ----------------------------------------------------------------------------------------------
+# Views of a group that come as changes: who has joined and who has left, without the other members.
+
+_ORDER = attrgetter("node", "session")
+
+
+class ViewChange:
+    """A pushed view. Its members are computed when it is read, so views that wait take little memory."""
+
+    __slots__ = ("_before", "_data", "_view")
+
+    def __init__(self, data: Mapping[str, Any], before: ViewChange | None) -> None:
+        self._data = data
+        self._before = None if "members" in data else before
+        self._view: View | None = None
+
+    def view(self) -> View:
+        """Return the whole view. Earlier ones may be unread, if a signal handler has interrupted their reader."""
+        if self._view is None:
+            before = self._before
+            members = None if before is None else _changed(before.view().members, self._data)
+            self._view = View.from_dict(self._data, members)
+        self._before = None
+        return self._view
+
+
+def _changed(before: tuple[Process, ...], change: Mapping[str, Any]) -> tuple[Process, ...]:
+    members = list(before)
+    for process in map(Process.from_dict, change["left"]):
+        del members[bisect_left(members, _ORDER(process), key=_ORDER)]
+    for row in change["joined"]:
+        insort(members, Process.from_dict({**row, "reason": ""}), key=_ORDER)
+    return tuple(members)
+
+
+# -- inbox -----------------------------------------------------------------------------------------------------
 
 Queued = ViewChange | Message | StateEvent | Iterator[Message] | VsyncError | None
 

@@ -9,9 +9,8 @@ from functools import partial
 from typing import Any, Literal
 
 from vsync.client.events import Message, Process, StateEvent, batch_of, messages_of
-from vsync.client.inbox import EVENT_BYTES, Ended, Inbox
+from vsync.client.inbox import EVENT_BYTES, Ended, Inbox, ViewChange
 from vsync.client.send_buffer import KINDS, SendBuffer
-from vsync.client.view_changes import ViewChange
 from vsync.errors import ForkedProcess, NotConnected, NotMember, RequestFailed, VsyncError
 from vsync.ipc.channel import Channel, OnReply
 from vsync.ipc.reply import Reply

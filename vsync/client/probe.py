@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import errno
 import os
+import re
 import socket
 import struct
 import time
@@ -12,7 +13,6 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, cast
 
-from vsync.client import process_state
 from vsync.errors import DaemonTooOld, ProtocolError, VsyncError
 from vsync.helpers.text import duration
 from vsync.helpers.url import parse
@@ -111,7 +111,7 @@ class _Question:
         try:
             return Probe(self._status(time.monotonic() + seconds))
         except TimeoutError:
-            self._pid = self._pid or process_state.holder_of(f"{self._path}.lock")
+            self._pid = self._pid or holder_of(f"{self._path}.lock")
             kind, text, remedy = self._why_silent()
         except (OSError, ProtocolError) as error:
             kind, text, remedy = self._why_refused(error)
@@ -153,23 +153,23 @@ class _Question:
             self._socket.sendall(encode(frame), socket.MSG_NOSIGNAL)
 
     def _why_silent(self) -> tuple[str, str, str]:
-        pid, states = self._pid, process_state.thread_states(self._pid)
+        pid, states = self._pid, thread_states(self._pid)
         process = f"does not answer: process {pid}"
         if "T" in states:
             self._command = f"kill -CONT {pid}"
             return "stopped", f"{process} is stopped (SIGSTOP or Ctrl-Z)", f"continue it: {self._command}"
         if states == {"t"}:
             return "stopped", f"{process} is stopped by a debugger", "detach the debugger"
-        if process_state.is_frozen(pid):
+        if is_frozen(pid):
             thaw = if_systemd("systemctl thaw vsyncd, or ") + "docker unpause"
             return "stopped", f"{process} is frozen", f"thaw it: {thaw}"
         match self._ask_second_socket():
             case [int(writing), str(folder)] if writing >= HUNG_US:
                 write = f"a write to the state directory {folder} has not returned for {duration(writing)}"
                 return "disk_hung", f"does not answer: its disk hangs, {write}", _DISK
-            case None if "D" in states and "D" in process_state.thread_states(pid):
+            case None if "D" in states and "D" in thread_states(pid):
                 return "disk_hung", f"{process} is waiting for a hung disk (state D)", _DISK
-        if process_state.lacks_descriptors(pid):
+        if lacks_descriptors(pid):
             return self._no_descriptors()
         if not states:
             return "no_answer", "does not answer", IS_IT_STOPPED
@@ -193,7 +193,7 @@ class _Question:
             return "not_running", "is not running", "start vsyncd, or set VSYNC_URL or --url to its socket"
         said = getattr(error, "strerror", None) or str(error)
         says_so = "file descriptors" in said or os.strerror(errno.EMFILE) in said
-        if says_so or process_state.lacks_descriptors(self._pid):
+        if says_so or lacks_descriptors(self._pid):
             return self._no_descriptors()
         if any(os.strerror(number) in said for number in (errno.ENOSPC, errno.EDQUOT)):
             remedy = "delete unneeded files from the file system of that directory (df -h, df -i)"
@@ -215,3 +215,51 @@ def _next_frame(connection: socket.socket, decoder: Decoder, deadline: float) ->
             raise ProtocolError("it has closed the connection")
         decoder.feed(data)
     return frame
+
+
+# -- process state ---------------------------------------------------------------------------------------------
+# What Linux shows of a daemon that does not answer. What cannot be read counts as nothing unusual.
+
+
+def holder_of(lock_file: str) -> int | None:
+    """Return the process that has locked this file."""
+    try:
+        file = os.stat(lock_file)
+    except OSError:
+        return None
+    name = f"{os.major(file.st_dev):02x}:{os.minor(file.st_dev):02x}:{file.st_ino}"
+    found = re.search(rf" ([1-9]\d*) {name} ", _read("/proc/locks"))
+    return int(found[1]) if found else None
+
+
+def thread_states(pid: int | None) -> set[str]:
+    """Return the letters that ``ps`` shows: T is stopped, t is traced, D waits for a device."""
+    tasks = f"/proc/{pid}/task"
+    return {_read(f"{tasks}/{task}/stat").rpartition(") ")[2][:1] for task in _names(tasks)}
+
+
+def is_frozen(pid: int | None) -> bool:
+    """True if its control group is frozen, as by ``systemctl freeze`` or ``docker pause``."""
+    group = re.search(r"^0::(.*)$", _read(f"/proc/{pid}/cgroup"), re.MULTILINE)
+    return group is not None and "frozen 1" in _read(f"/sys/fs/cgroup{group[1]}/cgroup.events")
+
+
+def lacks_descriptors(pid: int | None) -> bool:
+    """True if it has too few for one more session."""
+    limit = re.search(r"Max open files +(\d+)", _read(f"/proc/{pid}/limits"))
+    return limit is not None and len(_names(f"/proc/{pid}/fd")) + 3 > int(limit[1])
+
+
+def _names(folder: str) -> list[str]:
+    try:
+        return os.listdir(folder)
+    except OSError:
+        return []
+
+
+def _read(path: str) -> str:
+    try:
+        with open(path, errors="replace") as file:
+            return file.read()
+    except OSError:
+        return ""

@@ -10,8 +10,13 @@ The key store of a managed node goes before the file's keys. It also stands for 
 
 from __future__ import annotations
 
+import contextlib
+import grp
 import os
+import pwd
+import re
 import shlex
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, fields, replace
 from pathlib import Path
 from typing import Any
@@ -19,19 +24,18 @@ from typing import Any
 from vsync.cluster.keystore.folder import Folder, StoredNode
 from vsync.cluster.lifecycle import Command, HostState, Names, refusal
 from vsync.config.adopted import default_client_port, name_in_paths
-from vsync.config.groups import read_groups
-from vsync.config.nodes import on_corosync, own_peer, read_peers
-from vsync.config.paths import anchored, base_of, possible_bases
 from vsync.config.plugins import load_services, service_names
 from vsync.config.remote import read_remote
-from vsync.config.table import Section
+from vsync.config.table import Section, meant
 from vsync.config.toml import read_toml
 from vsync.errors import ConfigError
 from vsync.helpers.pasted_keys import PASTED_KEY, is_pasted_key
+from vsync.services.groups.service import NAME_LIMIT
 from vsync.transport.cluster_key import load_key
 from vsync.transport.config import NEEDS_KEY, TRANSPORTS, TransportConfig, check_addresses, check_key
 from vsync.transport.key_change import Keys
 from vsync.types.limits import STATE_SETTINGS
+from vsync.types.node_list import MAX_BYTES, MAX_NODE, MAX_VOTES, NodeList, parse_address
 from vsync.types.settings import ANSWER, ANSWERS, KEEP
 from vsync.types.settings import Settings as SharedSettings
 from vsync.types.timing import Timing, default_keep, limits_ms
@@ -503,3 +507,183 @@ def with_paths(settings: Settings, socket: str | None = None, state_dir: str | N
     if state_dir:
         daemon = replace(daemon, state_dir=_expand(state_dir, node))
     return replace(settings, daemon=daemon)
+
+
+# -- paths -----------------------------------------------------------------------------------------------------
+# Relative paths of ``[daemon]`` begin in the directory of the configuration file, like that of a key.
+
+_DESCRIPTOR = re.compile(r"/dev/stdin|/(dev|proc/[^/]+)/fd/\d+")
+#: What a node leaves behind, as endings of ``state_dir``. The marker of ``vsync up`` outlasts a lost disk.
+_TRACES = ("/record", "/pledge", "/key_store", ".used")
+
+
+def possible_bases(file: str) -> list[Path]:
+    """Return the base, and then those under which earlier releases stored a state. A pipe has no directory."""
+    has_directory = os.path.isfile(file) and not _DESCRIPTOR.fullmatch(file)
+    directory = Path(file).parent
+    absolute = os.path.realpath if ".." in directory.parts else os.path.abspath  # ``..`` may follow a link
+    bases = [Path(absolute(directory))] if has_directory else []
+    with contextlib.suppress(FileNotFoundError):  # it was deleted
+        bases.append(Path.cwd())
+    return [*bases, Path("/")]
+
+
+def base_of(table: Section, paths: Mapping[str, Path], lists_nodes: bool) -> Path | None:
+    """Return the base of these paths, or ``None`` if all are absolute.
+
+    Raises ``ConfigError`` if the state is elsewhere: with an empty directory, the node would forget its rings and
+    leases. A file that lists its nodes used to begin at the working directory even if both places had a state.
+    """
+    if all(path.is_absolute() for path in paths.values()):
+        return None
+    base, *former = possible_bases(table.file)
+    state_dir = anchored(base, paths["state_dir"])
+    is_new = not _has_state(state_dir)
+    for other in (anchored(each, paths["state_dir"]) for each in former):
+        if (is_new or lists_nodes) and _has_state(other) and other.resolve() != state_dir.resolve():
+            remedy = "write the absolute path that you mean, or move the state"
+            table.fail("state_dir", f"{_meaning(state_dir)}, but {other} has a state; {remedy}")
+    if not is_new and paths["state_dir"].is_absolute() and not _was_socket(socket := base / paths["socket"]):
+        for other in filter(_was_socket, (each / paths["socket"] for each in former)):  # its clients wait there
+            table.fail("socket", f"{_meaning(socket)}, but {other} was used; write the absolute path that you mean")
+    if is_new and former and not former[0].is_relative_to(base):
+        for key, path in paths.items():  # "n1/state" in n1/vsyncd.toml was written for the working directory
+            if not path.is_absolute() and ".." not in path.parts and (former[0] / path).is_relative_to(base):
+                table.fail(key, f'{_meaning(base / path)}; write "{(former[0] / path).relative_to(base)}"')
+    return base
+
+
+def _meaning(path: Path) -> str:
+    return f"is relative to this file, so it means {path}"
+
+
+def _was_socket(path: Path) -> bool:
+    return os.path.exists(f"{path}.lock")
+
+
+def _has_state(state_dir: Path) -> bool:
+    return any(os.path.exists(f"{state_dir}{ending}") for ending in _TRACES)
+
+
+def anchored(base: Path | None, path: Path) -> Path:
+    """Return the absolute path, without ``..``, so that it can be compared with the one in a status."""
+    if base is None or path.is_absolute():
+        return path
+    return Path(os.path.realpath(base / path)) if ".." in path.parts else base / path
+
+
+# -- groups ----------------------------------------------------------------------------------------------------
+# The tables ``[group.NAME]`` of the configuration: owners and modes of process groups.
+
+
+def read_groups(section: Section) -> dict[str, dict[str, int]]:
+    """Return the tables with a number for each key. Raises ``ConfigError``."""
+    found = {}
+    for name, table in section.named():
+        if not 0 < len(name.encode()) <= NAME_LIMIT:
+            section.fail(name, f"a group name must be 1..{NAME_LIMIT} bytes long")
+        mode = table.text("mode", "660" if "group" in table.values else "600")
+        if not re.fullmatch("0?[0-7]{3}", mode):
+            table.fail("mode", f'{mode!r} is not three octal digits, as in "660"')
+        owner, group = (
+            _id(table, "owner", "user", pwd.getpwnam, None),
+            _id(table, "group", "group", grp.getgrnam, 0),
+        )
+        table.end()
+        found[name] = {"owner": owner, "group": group, "mode": int(mode, 8)}
+    return found
+
+
+def _id(table: Section, key: str, kind: str, entry_of: Callable[[str], Any], default: int | None) -> int:
+    if not isinstance(table.values.get(key), str):
+        return table.integer(key, 0, (1 << 32) - 2, default)
+    name = table.text(key)
+    try:
+        return int(entry_of(name)[2])
+    except (KeyError, ValueError):
+        table.fail(key, f"this host has no {kind} {name!r}; to use a numeric id, write it without quotes")
+
+
+# -- nodes -----------------------------------------------------------------------------------------------------
+# Reads ``[[nodes]]`` and ``[node]``: which nodes the cluster has, and which of them this host is.
+
+
+def on_corosync(cluster: Section) -> bool:
+    """True if corosync carries the frames, so that nodes need no addresses."""
+    return cluster.choice("engine", ("ring", "corosync"), "ring") == "corosync"
+
+
+def read_peers(root: Section) -> tuple[Peer, ...]:
+    """Return the nodes that the file lists. Raises ``ConfigError``."""
+    tables = root.tables("nodes")
+    is_hosted = on_corosync(root.table("cluster"))
+    peers: list[Peer] = []
+    taken: dict[tuple[str, object], str] = {}
+    for table in tables:
+        peer = Peer(
+            node=table.integer("id", 1, MAX_NODE),
+            name=table.name("name"),
+            addresses=_addresses(table, is_hosted),
+            votes=table.integer("votes", 0, MAX_VOTES, default=1),
+        )
+        table.end()
+        addresses = [("address", parse_address(text), text) for text in peer.addresses]
+        for key, value, shown in (("id", peer.node, peer.node), ("name", peer.name, peer.name), *addresses):
+            other = taken.setdefault((key, value), table.path)
+            if other != table.path:
+                table.fail(key, f"{shown!r} is already used by {other}; each node needs its own")
+        peers.append(peer)
+    if not any(p.votes for p in peers):
+        root.fail("nodes", "no node has a vote, so no view could ever be primary; set votes = 1 on some nodes")
+    node_list = NodeList.of_file(peers)
+    if (size := len(node_list.packed)) > MAX_BYTES:
+        remedy = "list fewer nodes, or shorten their names and addresses"
+        root.fail("nodes", f"these {len(peers)} nodes take {size} bytes, and the limit is {MAX_BYTES}; {remedy}")
+    return node_list.peers
+
+
+def _addresses(table: Section, optional: bool) -> tuple[str, ...]:
+    """``address = "…"`` for one link, or ``addresses = ["…", …]``, one for each."""
+    if optional and not table.values.keys() & {"address", "addresses"}:
+        return (f"{table.name('name')}:7410",)  # a node list has one for each node; nothing is sent there
+    if "addresses" not in table.values:
+        return table.addresses("address")
+    if "address" in table.values:
+        table.fail("address", "cannot be combined with addresses; set only one of the two")
+    return table.addresses("addresses")
+
+
+def own_peer(root: Section, peers: tuple[Peer, ...], node: str | int | None) -> tuple[Peer, tuple[str, ...]]:
+    """Return which node this is, and where it listens if that is not its address."""
+    table = root.table("node")
+    listen = table.addresses("listen") if "listen" in table.values else ()
+    by_id = table.integer("id", 1, MAX_NODE, default=0)
+    by_name = table.text("name", default="")
+    table.know("listen")
+    table.end()
+    wanted = [str(w) for w in (node, by_id or None, by_name or None) if w is not None]
+    if node is not None:
+        wanted = wanted[:1]
+    if not wanted:
+        return peers[0] if len(peers) == 1 else _named_like_host(root, peers), listen
+    found = [next((p for p in peers if w in (p.name, str(p.node))), None) for w in wanted]
+    names = [p.name for p in peers]
+    for text, peer in zip(wanted, found, strict=True):
+        if peer is None:
+            root.fail("node", f"{text!r} is not among [[nodes]] ({', '.join(names)}){meant(text, names)}")
+    if len({p.node for p in found if p}) > 1:
+        root.fail("node", f"id {by_id} and name {by_name!r} are two different nodes; give only one of them")
+    assert found[0] is not None
+    return found[0], listen
+
+
+def _named_like_host(root: Section, peers: tuple[Peer, ...]) -> Peer:
+    """Return the node with the name of this host. Letter case does not matter; one of the two may lack a domain."""
+    host = os.uname().nodename.lower()
+    found = [p for p in peers if p.name.lower() == host] or [
+        p for p in peers if p.name.lower() == host.partition(".")[0] or p.name.lower().partition(".")[0] == host
+    ]
+    if len(found) != 1:
+        why = f"{'Several are' if found else 'None is'} named like this host, {host!r}"
+        root.fail("node", f"which of [[nodes]] is this node? {why}. Set name under [node], or use --node NAME")
+    return found[0]

@@ -7,21 +7,27 @@ follows again, and repeats whatever has had no answer.
 
 from __future__ import annotations
 
+import contextlib
 import logging
+import math
+from collections import deque
 from collections.abc import Callable
 from functools import partial
+from io import BytesIO
+from typing import NamedTuple
+
+import msgpack
 
 from vsync.client.events import Message, StateEvent, View
 from vsync.client.membership import Membership
-from vsync.errors import NotConnected, NotMember, OutdatedMember, RequestFailed, StateLost
+from vsync.errors import NotConnected, NotMember, OutdatedMember, RequestFailed, StateLost, VsyncError
 from vsync.helpers.shapes import COUNT, either, unpacked
-from vsync.replicas.applier import REPORT
-from vsync.replicas.feed import Feed
-from vsync.replicas.importing.source import Source
-from vsync.replicas.link import CONTENDED, NOWHERE, Answer, Asker, Link, Machine, Place, describe
-from vsync.replicas.origin import RESUME, Origin, Step
+from vsync.replicas.applier import REPORT, Applier
+from vsync.replicas.importing.source import Imported, Source, order_of
+from vsync.replicas.link import CONTENDED, NOWHERE, Answer, Asker, Link, Machine, Place, Rank, describe
 from vsync.replicas.own_calls import Call, Outbox
 from vsync.replicas.upload import Contents, Upload
+from vsync.types.status.states import LOSSES
 from vsync.types.views import RingId, is_member_data
 
 SAVE_AGAIN_S = 10.0  #: after a checkpoint has failed, unless a write needs one
@@ -287,3 +293,243 @@ def _history_of(answer: Answer) -> tuple[Place, int]:
 def _is_deleted(known: Place, answer: Answer) -> bool:
     """The generation that a member has followed is gone. Unless a loss explains that, it was deleted."""
     return not answer["is_resumed"] if answer["exists"] else known[0] >= answer["whole_since"]
+
+
+# -- feed ------------------------------------------------------------------------------------------------------
+# Reads a checkpoint and the log into the program, in their order. The node sends only what is confirmed.
+#
+# The answer to ``follow`` is a *plan*: perhaps a checkpoint, then blocks of entries, then the newest entries.
+# Further ones are pushed, up to a limit, after which the member asks for a new plan.
+
+_NOT_LOADED = "load cannot read the stored state. Fix it, or use another name if the state is another program's"
+
+
+class Feed:
+    """``on_load`` gets the plan and the checkpoint's last entry when the program has loaded one."""
+
+    def __init__(self, link: Link, applier: Applier, on_load: Callable[[Answer, int], None]):
+        #: The generation of the program's copy, and how many checkpoints it had discarded. ``None`` without a copy.
+        self.history: tuple[Place, int] | None = None
+        self.index = 0  #: of the last entry that the applier has got
+        self.avoid: bytes | None = None  #: a checkpoint that could not be loaded
+        self.is_live = False  #: The node pushes each further entry.
+        self._link, self._machine, self._applier, self._on_load = link, link.machine, applier, on_load
+        self._asker = Asker(link)
+        self._plan: Answer = {}
+        self._checkpoint: Answer | None = None  # while its pieces are fetched
+        self._pieces: dict[bytes, bytes] = {}  # they outlast a plan, so that a new view costs no second fetch
+        self._keys: deque[bytes] = deque()
+        self._entries: deque[bytes] = deque()  # they follow those in the blocks
+
+    @property
+    def is_loading(self) -> bool:
+        """True until the program has loaded the plan's checkpoint."""
+        return self._checkpoint is not None
+
+    @property
+    def is_drained(self) -> bool:
+        """True if the applier has all that the node has sent or named."""
+        return not self._keys and self._checkpoint is None
+
+    @property
+    def has_caught_up(self) -> bool:
+        """True if it is drained, and the plan has reached the end of the log."""
+        return self.is_drained and self.history is not None and not self._plan["last"]
+
+    def start(self, plan: Answer) -> None:
+        """Follow a new plan."""
+        self.stop()
+        self._plan, self._checkpoint, self.is_live = plan, plan.get("checkpoint"), not plan["last"]
+        pieces = self._checkpoint["pieces"] if self._checkpoint else ()
+        self._pieces = {key: self._pieces[key] for key in pieces if key in self._pieces}
+        self._keys.extend([*(key for key in pieces if key not in self._pieces), *plan["blocks"]])
+        self._entries.append(plan["tail"])
+        self._advance()
+
+    def stop(self) -> None:
+        """Drop the plan. The copy stays as it is."""
+        self._asker.cancel()
+        self._checkpoint, self.is_live = None, False
+        self._keys.clear()
+        self._entries.clear()
+
+    def on_entry(self, entry: bytes, is_last: bool) -> None:
+        """Take a push."""
+        if not self.is_live:
+            return
+        self.is_live = not is_last
+        if self.is_drained:
+            self._take(msgpack.unpackb(entry))
+        else:
+            self._entries.append(entry)
+
+    def act(self) -> None:
+        """Ask for the next block."""
+        if self._keys and self._asker.is_free():
+            self._asker.ask("block", {"key": self._keys[0]}, partial(self._on_block, self._keys[0]))
+
+    def _on_block(self, key: bytes, answer: Answer) -> None:
+        self._keys.popleft()
+        self.act()  # the node reads the next one meanwhile
+        if self._checkpoint is not None:
+            self._pieces[key] = answer["data"]
+        else:
+            self._take_all(answer["data"])
+        self._advance()
+
+    def _advance(self) -> None:
+        if self._checkpoint is not None and len(self._pieces) == len(self._checkpoint["pieces"]):
+            self._load(self._checkpoint)
+        while self.is_drained and self._entries:
+            self._take_all(self._entries.popleft())
+        if self.has_caught_up and (entries := self._machine.entries) is not None:
+            entries.publish()
+
+    def _load(self, checkpoint: Answer) -> None:
+        pieces = [self._pieces.pop(key) for key in checkpoint["pieces"]]
+        split = len(pieces) - checkpoint["extra"]
+        state, queued = b"".join(pieces[:split]), b"".join(pieces[split:])
+        del pieces
+        if (entries := self._machine.entries) is not None:
+            entries.stage()
+        try:
+            self._machine.load(state)
+        except Exception as error:
+            if not checkpoint["has_older"]:
+                error.add_note(_NOT_LOADED)
+                raise
+            self._fall_back(checkpoint, error)
+            return
+        for write in msgpack.Unpacker(BytesIO(queued), max_buffer_size=0):
+            with contextlib.suppress(Exception):  # its writer has gone, and all members have the same outcome
+                self._machine.apply(write)
+        plan, self._checkpoint, self.index = self._plan, None, checkpoint["base"]
+        self.history = tuple(plan["generation"]), plan["reloads"]
+        self._applier.restart(self.index, plan["version"])
+        self._on_load(plan, self.index)
+
+    def _fall_back(self, checkpoint: Answer, error: Exception) -> None:
+        name = self._link.group.name
+        text = (
+            f"the newest checkpoint of {name!r} cannot be loaded ({type(error).__name__}: {error}), so this member "
+            "uses the previous one and its log. Fix save or load, and run vsync states discard"
+        )
+        self._link.notices.append((logging.ERROR, text))
+        self.avoid, self.history = checkpoint["id"], None
+        self._link.on_again()
+
+    def _take_all(self, entries: bytes) -> None:
+        for entry in msgpack.Unpacker(BytesIO(entries)):
+            self._take(entry)
+
+    def _take(self, entry: list[int]) -> None:
+        if entry[0] > self.index + 1:
+            raise VsyncError(f"the log of {self._link.group.name!r} lacks the entry {self.index + 1}")
+        if entry[0] > self.index:
+            self.index = entry[0]
+            self._applier.take(entry)
+
+
+# -- origin ----------------------------------------------------------------------------------------------------
+# What a member does when the nodes have no state for it, or one that may lack writes.
+#
+# A state begins by itself in two ways: from its creator's ``save`` if nothing shows that it has existed before, or
+# from a snapshot file of 0.6.0 that is proven to be the newest. All else needs ``resume``.
+
+RETURNING_S = 300.0  #: how long a member with ``snapshot`` waits for another one that may have the newest file
+IMPORTING_S = 5.0  #: how long any member waits for one that is present and has a file
+RESUME = "resume"  #: asks the member with the best file to resume
+
+_FILE = "a snapshot file shows that the state has existed under 0.6.0, but none is proven to have all writes"
+_BEHIND = "the nodes lack writes that this member has seen"
+
+
+class Step(NamedTuple):
+    """What to do next. If all fields are empty, the member resumes the stored state."""
+
+    file: Imported | None = None  #: Begin a generation with this ..
+    own: bool = False  #: .. or with the program's ``save``.
+    waits: str = ""  #: for people
+    lost: str = ""  #: likewise
+
+
+class Origin:
+    """``source`` has the files that ``snapshot`` names."""
+
+    def __init__(self, link: Link, source: Source | None) -> None:
+        self._link, self._source = link, source
+        self._returning_until = math.inf  # set when it first finds no intact state
+        self._importers: set[tuple[int, int]] = set()
+        self._importing_until = 0.0
+
+    def hints(self) -> Answer:
+        """Return the arguments of ``follow`` that tell the node about the files."""
+        if self._source is None:
+            return {}
+        others = [number for peer in self._link.peers.values() for number in peer.files]
+        return {"files": [*self._source.ids, *others], "used": self._source.used()}
+
+    def found(self) -> None:
+        """The member follows a state."""
+        self._returning_until = math.inf
+
+    def decide(self, answer: Answer, known: Place | None, is_ahead: bool, resumes: bool) -> Step:
+        """``known``: the generation that it has followed. ``is_ahead``: its copy is newer than the nodes'."""
+        source, peers = self._source, self._link.peers.values()
+        self._returning_until = min(self._returning_until, self._link.now + RETURNING_S)
+        if source is not None:
+            source.scan()
+        if not answer["exists"] and known is None:
+            if source is not None and (file := source.proven(answer)):
+                return Step(file)
+            has_file = (source is not None and source.has_sign) or any(peer.rank for peer in peers)
+            if not answer["lost"] and not (has_file and tuple(answer["cleared"]) == NOWHERE):
+                return Step(own=True)
+        if answer["uploading"]:
+            return Step(waits="another member is still storing the state")
+        if resumes:
+            return self._resume(answer, known, is_ahead)
+        lost = LOSSES.get(answer["lost"], _BEHIND if known else _FILE)
+        return Step(waits=waits) if not answer["exists"] and (waits := self._awaited(answer)) else Step(lost=lost)
+
+    def _awaited(self, answer: Answer) -> str:
+        link = self._link
+        importers = {key for key, peer in link.peers.items() if peer.rank or peer.files}
+        if not importers <= self._importers:
+            self._importers, self._importing_until = importers, link.now + IMPORTING_S
+        if importers and link.now < self._importing_until:
+            return "another member may be importing its snapshot file"
+        return self._returning(answer)
+
+    def _returning(self, answer: Answer) -> str:
+        nodes = answer["record"]["returning"] if self._source is not None and "record" in answer else ()
+        if not nodes or self._link.now >= self._returning_until:
+            return ""
+        return f"it is waiting for the newest snapshot file, last seen at node {', '.join(nodes)}"
+
+    def _resume(self, answer: Answer, known: Place | None, is_ahead: bool) -> Step:
+        """Continue from the newest of the stored state, this member's copy, and the files of all members."""
+        cluster, source = answer["cluster"], self._source
+        is_newer = _newer_than(
+            cluster, max(tuple(answer["cleared"]), tuple(answer.get("generation", known or NOWHERE)))
+        )
+        if source is not None and "record" in answer and (file := source.proven(answer)) and is_newer(file.rank):
+            return Step(file)
+        own = source.best(cluster, is_newer) if source is not None else None
+        others = [
+            order_of(peer.rank, cluster) for peer in self._link.peers.values() if peer.rank and is_newer(peer.rank)
+        ]
+        is_outranked = others and (own is None or max(others) > order_of(own.rank, cluster))
+        waits = self._returning(answer)
+        if is_outranked or (others and waits):  # a file of the same rank may have a proof
+            self._link.tell_others(RESUME)
+        if is_outranked or waits:
+            return Step(waits=waits or "it has asked the member with the newest snapshot file to resume")
+        return Step(own, own=own is None and (is_ahead or not answer["exists"]))
+
+
+def _newer_than(cluster: str, floor: Place) -> Callable[[Rank], bool]:
+    """Positions in another cluster cannot be compared, and an export is never newer than its state."""
+    return lambda rank: (
+        rank[1] != NOWHERE and (floor == NOWHERE or (rank[0] == cluster and not rank[3] and rank[1] > floor))
+    )

@@ -27,8 +27,7 @@ from vsync.ipc.local import LocalChannel
 from vsync.ipc.reply import Reply, wait_until
 from vsync.ring.state_record import stored_lease
 from vsync.runtime.loop import Loop
-from vsync.runtime.loop.cgroups import cpu_share
-from vsync.runtime.loop.memory_watch import MemoryWatch
+from vsync.runtime.loop.memory_watch import MemoryWatch, cpu_share
 from vsync.runtime.storage.recordings import Recordings
 from vsync.runtime.storage.ring_note import RingNote
 from vsync.runtime.storage.state_directory import MemoryStorage, StateDirectory, Storage

@@ -9,7 +9,6 @@ from collections.abc import Callable, Hashable
 from dataclasses import dataclass, field
 
 from vsync.testing.observations import Crashed, Started, Viewed, node
-from vsync.testing.violation import Violation
 from vsync.types.views import NO_RING, Member, RingId, View
 
 
@@ -177,3 +176,19 @@ def _m(members: tuple[Member, ...] | list[Member]) -> str:
 
 def _v(view: View) -> str:
     return f"{'transitional' if view.transitional else 'view'} {view.id} {_m(view.members)}"
+
+
+# -- violation -------------------------------------------------------------------------------------------------
+# The exception that a checker raises when a rule is broken.
+
+
+class Violation(AssertionError):
+    """``rule`` is an id that ``docs/design/rules.md`` defines, ``text`` says what was seen."""
+
+    def __init__(self, rule: str, text: str) -> None:
+        super().__init__(rule, text)
+        self.rule = rule
+        self.text = text
+
+    def __str__(self) -> str:
+        return f"{self.rule}: {self.text}"

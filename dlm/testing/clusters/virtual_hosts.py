@@ -14,8 +14,7 @@ from vsync.helpers.text import one_line
 from vsync.ring.outputs import LogEvent
 from vsync.runtime.loop.event_levels import DEBUG, EventLevels
 from vsync.testing.observations import Noted
-from vsync.testing.scheduler import Scheduler
-from vsync.testing.virtual_node import VirtualNode
+from vsync.testing.virtual_node import Scheduler, VirtualNode
 from vsync.types.views import ClusterConfig
 
 HOP_US = 50  #: from node to node. What is due so soon happens immediately, also while the clock is frozen

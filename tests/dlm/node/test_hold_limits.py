@@ -14,7 +14,7 @@ from tests.dlm.hold_limits import LIMIT_S, SLACK_S, limited, local_and_remote, p
 from tests.dlm.keeping import FOREVER, KEEP_S, LEASE_S, KeepStage
 from tests.lab.ring.mutants import FIRST
 from tests.mutation import fails_with, reverted
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 
 
 @local_and_remote

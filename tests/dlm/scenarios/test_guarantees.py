@@ -17,7 +17,7 @@ from tests.lab.ring.simulator.host import SESSION
 from tests.lab.ring.simulator.options import LinkOptions
 from tests.manual.desk import Desk
 from vsync.service import Credentials
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 from vsync.types.views import QuorumConfig, Timing
 from vsync.wire.frames import FrameType
 

@@ -16,7 +16,7 @@ from tests.lab.locks.workload import LockPlugin
 from tests.lab.ring.simulator.options import Options, draw, scaled
 from tests.lab.ring.simulator.run import run
 from vsync.quorum import counted_node_list
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 
 SHORT = scaled(0.2).lease
 LONG = 5 * SHORT

@@ -19,7 +19,7 @@ from vsync.quorum.policy import REMOVED, MemberFlags
 from vsync.ring.membership import node_lists
 from vsync.ring.membership.admission import RING_MARGIN
 from vsync.ring.state_record import StateRecord
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 
 
 class KeepsItsTable(Core):

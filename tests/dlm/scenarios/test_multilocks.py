@@ -16,7 +16,7 @@ from tests.lab.locks.simulated_clients import Operation
 from tests.lab.locks.workload import LockPlugin
 from tests.lab.ring.simulator.options import draw
 from tests.lab.ring.simulator.run import run
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 
 pytestmark = pytest.mark.long
 

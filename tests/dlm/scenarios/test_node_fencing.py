@@ -19,7 +19,7 @@ from tests.lab.ring.simulator.host import SimNode
 from tests.lab.ring.simulator.options import draw, quiet, scaled
 from tests.lab.ring.simulator.run import run
 from vsync.service import Service, Spawn
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 from vsync.types.views import ClusterConfig
 
 pytestmark = pytest.mark.long

@@ -24,7 +24,7 @@ from tests.lab.ring.simulator.host import SimNode
 from tests.lab.ring.simulator.options import SECOND
 from tests.lab.ring.simulator.plugin import Plugin
 from vsync.service import Service
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 from vsync.types.settings import Settings
 from vsync.types.views import ClusterConfig, View
 

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any
 from dlm.protocol.modes import COMPATIBLE, NL
 from dlm.table.lockspace_options import DELAY, FENCING, RECOVERY, Options, words
 from tests.lab.locks.table_watch import Entered
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 from vsync.types.views import RingId, View
 
 if TYPE_CHECKING:

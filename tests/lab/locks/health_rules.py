@@ -21,8 +21,8 @@ from tests.lab.ring.faults.health import Health
 from tests.lab.ring.simulator.cluster import SimCluster
 from tests.lab.ring.simulator.host import SimNode
 from tests.lab.ring.simulator.plugin import Plugin
+from vsync.testing.evs_views import Violation
 from vsync.testing.observations import Noted
-from vsync.testing.violation import Violation
 
 SAMPLES_PER_TOKEN = 5
 #: What is counted until the faults end. The first three are in ms; each also has a count of seeds.

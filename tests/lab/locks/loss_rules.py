@@ -20,7 +20,7 @@ from tests.lab.locks.linear import fence_text
 from tests.lab.locks.rules import contents_of
 from tests.lab.locks.simulated_clients import Client, Handle, split_name
 from vsync.quorum.policy import MemberFlags
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 from vsync.types.views import NO_RING, RingId, View
 
 if TYPE_CHECKING:

@@ -14,8 +14,8 @@ from dlm.table.lockspace_options import Options
 from tests.lab.locks.client_requests import ClientRequests
 from tests.lab.ring.simulator.host import SimNode
 from vsync.service import Spawn
+from vsync.testing.evs_views import Violation
 from vsync.testing.observations import Noted
-from vsync.testing.violation import Violation
 
 AGENT = "fence_sim"
 PASSWORD = "open-sesame"

@@ -6,7 +6,7 @@ from typing import Any
 
 from dlm.protocol.modes import ALTMODE, CW, DEMOTED, PR, VALNOTVALID
 from tests.lab.locks.simulated_clients import Operation
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 
 EXPECTED = {  #: error codes that a correct client may get, by verb
     "lock": {"again", "canceled", "no_quorum", "lost", "deadlock", "timeout", "unknown"},

@@ -43,7 +43,7 @@ from dlm.table.state import TableState
 from tests.lab.locks.linear import fence_text
 from tests.lab.locks.simulated_clients import Handle, Operation, split_name
 from tests.lab.locks.table_watch import Entered
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 from vsync.types.status.recipes import gate_of
 from vsync.types.views import RingId, View
 

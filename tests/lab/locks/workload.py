@@ -42,7 +42,7 @@ from tests.lab.ring.simulator.cluster import SimCluster
 from tests.lab.ring.simulator.host import SimNode
 from tests.lab.ring.simulator.plugin import Plugin
 from vsync.service import Service, Spawn
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 from vsync.types.views import ClusterConfig
 
 __all__ = ["LockOptions", "LockPlugin", "lock_plugins"]

@@ -39,8 +39,7 @@ from vsync.ring.membership.admission import MAX_BACKOFF
 from vsync.ring.ordering import forwarding
 from vsync.ring.ordering.window import MAX_OUTSTANDING, PACKETS_PER_VISIT
 from vsync.ring.states import HOLD_TIMER
-from vsync.testing.evs_views import ViewRules
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import ViewRules, Violation
 from vsync.types.views import MAX_PAYLOAD
 
 SPARE = 8  #: urgent messages of services, beyond the send queue

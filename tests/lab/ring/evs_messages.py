@@ -15,8 +15,8 @@ from bisect import bisect_left, insort
 from dataclasses import dataclass, field
 
 from tests.lab.ring.trace import Sent, Withdrawn
+from vsync.testing.evs_views import Violation
 from vsync.testing.observations import Crashed, Delivered, Started, Viewed, at, node
-from vsync.testing.violation import Violation
 from vsync.types.views import Member, RingId
 
 _Key = tuple[Member, int]  # sender and its number

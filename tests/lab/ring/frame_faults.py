@@ -17,7 +17,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from random import Random
 
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 from vsync.wire.frames import COMPLETE, DATA, FORWARD, FORWARDED, author_of, decode_data
 from vsync.wire.membership_frames import Join, decode_join
 

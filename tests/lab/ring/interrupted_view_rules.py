@@ -13,8 +13,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
+from vsync.testing.evs_views import Violation
 from vsync.testing.observations import Viewed
-from vsync.testing.violation import Violation
 from vsync.types.views import Member, RingId, View
 
 

@@ -10,8 +10,8 @@ from __future__ import annotations
 
 from collections import deque
 
+from vsync.testing.evs_views import Violation
 from vsync.testing.observations import Viewed
-from vsync.testing.violation import Violation
 from vsync.types.timing import Timing
 
 

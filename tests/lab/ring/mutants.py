@@ -35,7 +35,7 @@ from vsync.ring.membership import admission, commit, gather, interrupted, recove
 from vsync.ring.ordering import delivery, forwarding, token_visit
 from vsync.ring.ordering.window import RingWindow
 from vsync.services.nodes import NodesService
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 from vsync.types.views import QuorumConfig
 
 LIMIT = 400  #: seeds that a mutant may survive

@@ -19,8 +19,8 @@ from itertools import combinations, pairwise
 from vsync.quorum.counted_node_list import file_settings
 from vsync.quorum.policy import ADMITTED_ASIDE, MemberFlags
 from vsync.ring.state_record import StateRecord
+from vsync.testing.evs_views import Violation
 from vsync.testing.observations import Started, Viewed
-from vsync.testing.violation import Violation
 from vsync.types.manual_membership import PROPOSAL, Proposal
 from vsync.types.node_list import NodeList
 from vsync.types.views import Entry, Peer, QuorumConfig, RingId, View

@@ -15,7 +15,7 @@ from typing import Any
 import msgpack
 
 from vsync.testing.observations import Crashed, Delivered, Event, Started, Viewed
-from vsync.testing.timeline import timeline
+from vsync.testing.replay import timeline
 
 
 @dataclass(slots=True)

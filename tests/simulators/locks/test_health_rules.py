@@ -14,7 +14,7 @@ from tests.lab.ring.simulator.options import LinkOptions, Options, draw
 from tests.lab.ring.simulator.run import run
 from tests.lab.ring.simulator.sick_ports import PortFault
 from tests.mutation import fails_with
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 from vsync.types.timing import Timing
 from vsync.types.views import QuorumConfig
 

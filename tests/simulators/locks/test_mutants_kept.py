@@ -17,7 +17,7 @@ from tests.dlm.keeping import FOREVER, KEEP_S, LEASE_S, KeepStage
 from tests.lab.locks.mutants import KEPT
 from tests.lab.locks.programs.beliefs import would_be_valid
 from tests.mutation import case_id
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 
 Story = Callable[[KeepStage], None]
 MUTANTS = {mutant.name: mutant for mutant in KEPT}

@@ -9,7 +9,7 @@ import pytest
 from dlm.table.lockspace_options import Options
 from tests.lab.locks.node_failures import NodeFailures
 from tests.lab.ring.simulator.cluster import SimCluster
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 
 
 @pytest.mark.parametrize(("reboot", "status"), [(0, None), (1, 0)])

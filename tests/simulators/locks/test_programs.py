@@ -23,7 +23,7 @@ from tests.lab.locks.programs.names import JOB, SPARE_JOB
 from tests.lab.locks.programs.program import Program
 from tests.lab.locks.workload import LockPlugin
 from tests.lab.ring.simulator.run import run
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 
 BUSY = Habits(
     programs=2, interval=15_000, tasks=2, modes=MODES, spaces=("default", "a"), own=0.3, flags=0.2, converting=0.5,

@@ -14,7 +14,7 @@ from tests.lab.locks.programs.lasting import Counting, Holding, Rival
 from tests.lab.locks.programs.losses import LossRules
 from tests.lab.ring.mutants import FIRST
 from tests.mutation import fails_with, reverted
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 
 GUARANTEES = Path(__file__).parents[3] / "docs/guarantees.md"
 

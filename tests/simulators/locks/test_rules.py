@@ -14,7 +14,7 @@ from tests.dlm.bus import Bus
 from tests.lab.locks.rules import ChainRules, FenceRules, HolderRules, TableRules, ValueRules, watch_queues
 from tests.lab.locks.simulated_clients import Client, Handle, Page
 from tests.lab.locks.table_watch import Entered
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 from vsync.types.views import NO_RING, Member, QuorumResult, RingId, View
 
 

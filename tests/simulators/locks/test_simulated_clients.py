@@ -9,7 +9,7 @@ from tests.lab.locks.simulated_clients import Client, Handle
 from tests.lab.locks.workload import LockOptions, LockPlugin
 from tests.lab.ring.simulator.cluster import SimCluster
 from tests.lab.ring.simulator.options import scaled
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 
 IDLE = LockOptions(clients=0, names=1, interval=1_000_000, own=0.0, end=0.0, late=1, modes=(EX,))
 

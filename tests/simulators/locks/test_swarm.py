@@ -31,7 +31,7 @@ from tests.lab.ring.simulator.cluster import SimCluster
 from tests.lab.ring.tools.spread import spread
 from tests.mutation import case_id
 from tests.seeds import SEEDS
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 
 #: These reach the coverage goal together, until a change shifts what seeds do. Then the others are needed too.
 BEST_SEEDS = {

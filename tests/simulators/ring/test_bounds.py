@@ -23,8 +23,8 @@ from vsync.ring.ordering import lost_token
 from vsync.ring.ordering import token_visit as operational
 from vsync.ring.roll_call import roster
 from vsync.ring.states import Reason, Timer
+from vsync.testing.evs_views import Violation
 from vsync.testing.observations import Viewed
-from vsync.testing.violation import Violation
 from vsync.types.views import NO_RING, Member, QuorumResult, RingId, Timing, View
 
 pytestmark = pytest.mark.long

@@ -9,8 +9,8 @@ import pytest
 
 from tests.lab.ring.checkers import Checkers
 from tests.lab.ring.trace import Sent, Trace, Withdrawn
+from vsync.testing.evs_views import Violation
 from vsync.testing.observations import Crashed, Delivered, Event, Started, Viewed
-from vsync.testing.violation import Violation
 from vsync.types.views import NO_RING, Entry, Member, Peer, QuorumConfig, QuorumResult, RingId, Timing, View
 
 A, B, C, D, E = (Member(n, 1) for n in range(1, 6))

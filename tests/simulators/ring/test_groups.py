@@ -15,7 +15,7 @@ from tests.lab.ring.groups.rules import GroupRules
 from tests.lab.ring.groups.seeds import main, run_seed
 from tests.mutation import case_id
 from vsync import Message, Part, Process, View
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 
 A, B, C = (Process(node, 7, "program") for node in (1, 2, 3))
 

@@ -7,8 +7,8 @@ from collections.abc import Iterable
 import pytest
 
 from tests.lab.ring.interrupted_view_rules import InterruptedViewRules
+from vsync.testing.evs_views import Violation
 from vsync.testing.observations import Viewed
-from vsync.testing.violation import Violation
 from vsync.types.views import Member, QuorumResult, RingId, View
 
 A, B, C = (Member(n, 1) for n in (1, 2, 3))

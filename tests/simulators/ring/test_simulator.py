@@ -21,7 +21,7 @@ from tests.lab.ring.simulator.plugin import Plugin, no_plugins
 from tests.lab.ring.simulator.run import run
 from tests.lab.ring.tools.command import main
 from tests.seeds import run_seeds
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 
 ROOT = Path(__file__).parents[3]
 NODES = (5, 3, 5, 4, 5, 2, 5, 7)  # by seed

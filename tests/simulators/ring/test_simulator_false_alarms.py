@@ -16,8 +16,8 @@ from tests.lab.ring.simulator.options import SECOND, LinkOptions, Options, quiet
 from tests.lab.ring.simulator.plugin import Plugin
 from tests.lab.ring.simulator.run import _await_end_of_stall, _converge, _say_last
 from vsync.ring.state_record import StateRecord
+from vsync.testing.evs_views import Violation
 from vsync.testing.observations import Started, Viewed
-from vsync.testing.violation import Violation
 from vsync.types.node_list import NodeList
 from vsync.types.views import NO_RING, Entry, Member, Peer, QuorumConfig, QuorumResult, RingId, View
 

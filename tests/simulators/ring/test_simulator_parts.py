@@ -16,9 +16,9 @@ from tests.lab.ring.simulator.run import run
 from vsync.ring.outputs import LogEvent, Persist, Send, Stopped
 from vsync.ring.state_record import StateRecord
 from vsync.service import Credentials, Service
+from vsync.testing.evs_views import Violation
 from vsync.testing.observations import Crashed, Noted
-from vsync.testing.scheduler import Scheduler
-from vsync.testing.violation import Violation
+from vsync.testing.virtual_node import Scheduler
 from vsync.types.views import ClusterConfig, View
 
 

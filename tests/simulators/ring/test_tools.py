@@ -19,8 +19,7 @@ from tests.lab.ring.tools.command import main
 from tests.lab.ring.tools.seeds import STUCK, coverage, hunt
 from tests.lab.ring.tools.shrink import parse, shrink, spell
 from tests.seeds import run_seeds
-from vsync.testing.evs_views import ViewRules, _Configuration, _Process
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import ViewRules, Violation, _Configuration, _Process
 from vsync.types.views import Member, RingId
 from vsync.wire.frames import FrameType
 

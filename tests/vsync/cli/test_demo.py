@@ -16,7 +16,7 @@ import pytest
 from tests.waiting import until
 from vsync.cli.demo import main
 from vsync.client import client
-from vsync.testing.ports import free_ports
+from vsync.testing.local_cluster import free_ports
 
 DEMO = [sys.executable, "-m", "vsync", "demo"]
 pytestmark = [

@@ -10,7 +10,8 @@ import vsync
 from tests.vsync.memory_nodes import WAIT
 from tests.vsync.running import alone
 from tests.waiting import until
-from vsync.client import cluster_views, inbox
+from vsync.client import client as cluster_views
+from vsync.client import inbox
 from vsync.ipc import local
 from vsync.transport.in_memory import MemoryHub
 

@@ -11,7 +11,7 @@ import pytest
 
 from tests.vsync.some_statuses import NODES, S, cluster, key_store
 from vsync.cli.commands import cli
-from vsync.cli.render_facts import troubles
+from vsync.cli.render import troubles
 from vsync.monitoring.health import CHECKS, Level, findings, level, longest_wait
 from vsync.monitoring.health.finding import Details, warning
 from vsync.monitoring.health.network import closed_direct_paths

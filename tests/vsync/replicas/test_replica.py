@@ -13,7 +13,7 @@ from tests.vsync.replicas.programs import stateless
 from tests.waiting import until
 from vsync import ReplicatedDict
 from vsync.replicas import entries
-from vsync.replicas.driver import log
+from vsync.replicas.driver import steps
 from vsync.replicas.driver.steps import MAX_WRITE
 
 
@@ -73,7 +73,7 @@ def test_an_older_program_is_refused_after_a_write_of_the_new_version(nodes, nam
 @pytest.mark.timing
 @pytest.mark.long
 def test_a_write_that_timed_out_is_not_sent_again_after_the_merge(tmp_path, monkeypatch, caplog):
-    monkeypatch.setattr(log, "QUIET_S", 0.1)
+    monkeypatch.setattr(steps, "QUIET_S", 0.1)
     with Nodes(tmp_path) as nodes, ReplicatedDict(nodes[1], "d") as one, ReplicatedDict(nodes[3], "d") as three:
         assert one.copy() == three.copy()
         nodes.cut(3)

@@ -8,7 +8,7 @@ from itertools import permutations
 import pytest
 
 from tests.vsync.some_facts import FACTS
-from vsync.cli import render_facts
+from vsync.cli import render
 from vsync.runtime.overview import Overview
 from vsync.services.status import VIEWS, ViewHistory
 from vsync.transport.node_facts import FactExchange, decode_facts, encode_facts
@@ -52,10 +52,10 @@ class Hosts:
         return {"facts": list(seen.rows.values()), "absent": seen.absent(()), "transport": transport}
 
     def lines(self):
-        return list(render_facts.troubles(self.status()))
+        return list(render.troubles(self.status()))
 
     def marks(self):
-        return ["".join(line.split()[2:]) for line in render_facts.matrix(self.status())[2:]]
+        return ["".join(line.split()[2:]) for line in render.matrix(self.status())[2:]]
 
 
 OFF = [pair for pair in permutations((1, 2, 3), 2) if 3 in pair]
@@ -144,7 +144,7 @@ def test_troubles_of_a_host_are_shown_while_they_last():
 
 @pytest.mark.parametrize(("ids", "lines"), [(range(1, 17), 18), (range(70_000, 70_016), 18), (range(1, 18), 37)])
 def test_the_matrix_fits_80_columns(ids, lines):
-    matrix = render_facts.matrix(Hosts(ids, "x" * 50).status())
+    matrix = render.matrix(Hosts(ids, "x" * 50).status())
     assert (len(matrix), max(map(len, matrix))) == (lines, 80)
 
 

@@ -13,7 +13,7 @@ from tests.mutation import fails_with, reverted
 from tests.vsync.scenarios.managed import Cluster
 from vsync.quorum.policy import _awaits_primary_view
 from vsync.services.status import MANAGEMENT_VERBS
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 from vsync.types.node_list import DIGEST_BYTES
 
 POLICIES = ["majority", "last_man_standing"]

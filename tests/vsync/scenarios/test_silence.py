@@ -14,7 +14,7 @@ from tests.lab.ring.tools.command import main
 from tests.lab.ring.tools.shrink import parse, spell
 from tests.vsync.scenarios.broken_paths import WITHOUT_ROLL_CALL, both, broken, named, pauses, primary
 from vsync.testing.observations import Noted
-from vsync.testing.scheduler import Scheduler
+from vsync.testing.virtual_node import Scheduler
 
 
 def blamed(cluster):

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 from vsync.client.inbox import Ended, Inbox
 from vsync.client.membership import Membership, checked_message
 from vsync.client.redial import Redial
-from vsync.client.session_groups import FINISH_S
+from vsync.client.session_groups import FINISH_S, SessionGroups
 from vsync.errors import (
     Diverged,
     ForkedProcess,
@@ -26,8 +26,6 @@ from vsync.errors import (
 from vsync.ipc.channel import CLOSED_BY_PROGRAM
 from vsync.ipc.reply import Reply, Signal, wait_until
 from vsync.replicas.driver.environment import Event, Runtime
-from vsync.replicas.driver.log import ReplicaLog
-from vsync.replicas.driver.rejoin import POLL_S, Rejoin
 from vsync.replicas.driver.replica_reports import answer_surveys
 from vsync.replicas.driver.succession import Succession
 from vsync.replicas.importing.source import SnapshotPath, Source
@@ -365,3 +363,143 @@ def plain(**functions: object) -> None:
     for name, function in functions.items():
         if inspect.iscoroutinefunction(function):
             raise TypeError(f"{name} must be a plain function, not async; start a task from it for async work")
+
+
+# -- log -------------------------------------------------------------------------------------------------------
+# What a replica tells the logger ``vsync``: when its copy is not current, and when it ends.
+
+QUIET_S = 2.0  #: a copy that is current again within this time, as after a view change, is not worth a line
+
+
+class ReplicaLog:
+    """Logs each interruption once."""
+
+    def __init__(self, name: str, member: Member, log: Callable[[int, str], None]) -> None:
+        self.due: float | None = None  #: when an interruption that still lasts is logged
+        self._name, self._member, self._log = name, member, log
+        self._was_current = self._warned = False
+
+    def update(self, now: float) -> None:
+        """Log what has changed at the member."""
+        member = self._member
+        if member.link.notices:
+            self._log_notices()
+        if member.current:
+            if self._warned:
+                self._write(logging.INFO, "is current again")
+            self._was_current, self._warned, self.due = True, False, None
+        elif self._was_current and not self._warned:
+            self.due = self.due or now + QUIET_S
+            if now >= self.due:
+                self.not_current(member.waits_for())
+
+    def not_current(self, why: str) -> None:
+        """Log an interruption without delay."""
+        if not self._warned:
+            self._warned, self.due = True, None
+            self._write(logging.WARNING, f"is not current: {why}")
+
+    def still_disconnected(self, why: str) -> None:
+        """Log that the daemon stays away."""
+        self._write(logging.WARNING, f"is still trying to reconnect: {why}")
+
+    def closed(self, has_unconfirmed_writes: bool) -> None:
+        """Log that the program has closed the replica."""
+        if has_unconfirmed_writes:
+            self._write(logging.WARNING, "is closed, but some of its writes were not confirmed")
+        else:
+            self._write(logging.INFO, "is closed")
+
+    def supersedes(self) -> None:
+        """Log that it takes the place of an earlier replica."""
+        self._write(
+            logging.WARNING, "supersedes an earlier replica that had lost its connection and was not closed"
+        )
+
+    def ended(self, level: int, cause: BaseException) -> None:
+        """Log any other end."""
+        self._log_notices()
+        self._write(level, f"has stopped: {type(cause).__name__}: {cause}")
+
+    def _log_notices(self) -> None:
+        while self._member.link.notices:
+            self._log(*self._member.link.notices.popleft())
+
+    def _write(self, level: int, text: str) -> None:
+        self._log(level, f"the replica of {self._name!r} {text}")
+
+
+# -- rejoin ----------------------------------------------------------------------------------------------------
+# Joins a replica's group again after its session has ended. Nothing here waits.
+
+POLL_S = 0.5  #: between attempts to join at a node that has no room
+PATIENCE_S = 10.0  #: how long after the session's end calls without a timeout still wait for a new one
+_LASTING_REFUSALS = ("denied", "exists", "invalid")
+
+
+class Rejoin:
+    """The time from the end of the ``former`` membership to the next one. Call ``poll``, and finally ``close``."""
+
+    def __init__(self, redial: Redial, former: Membership, data: bytes, now: float) -> None:
+        self.inbox = Inbox(former.name)  #: has no events, but is woken when ``poll`` has something to do
+        self._redial, self._former, self._data = redial, former, data
+        self._due = now + PATIENCE_S
+        self._refusal = ""
+        self._attempt: tuple[SessionGroups, Membership, Reply] | None = None
+        redial.changed.listeners.add(self.inbox.wake)
+
+    def poll(self) -> Membership | None:
+        """Return the new membership, if there is one. Raises if there will never be one."""
+        if self._redial.closed:
+            raise NotConnected(CLOSED_BY_PROGRAM)
+        if self._redial.has_stopped():
+            raise NotConnected(f"the node has stopped: {self.cause()}")
+        if self._attempt is None:
+            self._request()
+            return None
+        session, group, reply = self._attempt
+        if not reply.settled:
+            return None
+        self._attempt = None
+        if reply.error is None:
+            return group
+        session.forget(group)
+        if isinstance(reply.error, RequestFailed) and reply.error.code in _LASTING_REFUSALS:
+            raise reply.error
+        self._refusal = str(reply.error)
+        return None
+
+    def is_overdue(self, now: float) -> bool:
+        """True if the daemon has been away for longer than a restart takes."""
+        self._due = max(self._due, now + self._redial.restart_wait_s())
+        return now >= self._due
+
+    def cause(self) -> str:
+        """Return why there is no membership, for people."""
+        if self._attempt is not None:
+            return "its node has not yet let it join again"
+        return self._redial.failure or self._refusal or str(self._former.send_buffer.failure)
+
+    def error(self) -> NotConnected:
+        """Return the error of a call that cannot wait any longer."""
+        return NotConnected(f"the replica of {self._former.name!r} is still trying to reconnect: {self.cause()}")
+
+    def close(self) -> None:
+        """Stop trying."""
+        self._redial.changed.listeners.discard(self.inbox.wake)
+        if self._attempt is not None:
+            session, group, reply = self._attempt
+            session.undo_join(group, reply)
+        self._redial.close_if_unused()
+
+    def _request(self) -> None:
+        if (session := self._redial.session()) is None:
+            return
+        group, reply = session.new_group(type(self._former), self._former.name), Reply()
+        try:
+            verb, args = session.join(group, self._data, None)
+        except NotConnected:
+            return
+        self._attempt = session, group, reply
+        reply.then(self.inbox.wake)
+        session.channel.request("group", verb, args, reply.settle)

@@ -3,7 +3,7 @@
 ::
 
     <state_dir>/lock          held (flock) by the running daemon, contains its pid
-    <state_dir>/dlm.saved     the lock table, after a graceful stop (``vsync.runtime.storage.saved_files``)
+    <state_dir>/dlm.saved     the lock table, after a graceful stop (``vsync.runtime.storage.state_directory``)
     <state_dir>/facts.*       this node's copy of the lock table's facts (``vsync.runtime.storage.store_file``)
     <state_dir>/incarnation   the number of the node's latest incarnation
     <state_dir>/record        what the ring asked to persist: ring id, pending views, last primary view
@@ -31,9 +31,10 @@ import fcntl
 import os
 import shutil
 import struct
+import threading
 import time
 import zlib
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -41,16 +42,16 @@ import msgpack
 
 from vsync.cluster.keystore.folder import Folder, StoredNode
 from vsync.config.plugins import service_names
+from vsync.core.saved_state import UnusableFile
 from vsync.errors import StateDirectoryError
 from vsync.helpers.clock import boot_us, wall_us
+from vsync.helpers.files import read_file
 from vsync.helpers.forked import close_in_child
 from vsync.helpers.logs import get_logger
 from vsync.helpers.shapes import unpacked
 from vsync.ring.state_record import StateRecord
-from vsync.runtime.storage.latest_writer import LatestWriter
 from vsync.runtime.storage.record_file import Damaged, RecordFile, blank
 from vsync.runtime.storage.ring_note import RingNote
-from vsync.runtime.storage.saved_files import SavedFiles
 from vsync.services.groups.stored import Stored
 from vsync.store.copies import EMPTY, Copy
 from vsync.types.node_list import Moves
@@ -615,3 +616,116 @@ def remembered_leases(known: list[list[int]], lease: int, now: int) -> list[list
     """
     longer = [[former, until or now + 2 * former] for former, until in known if former > lease]
     return [*([former, until] for former, until in longer if until > now), [lease, 0]]
+
+
+# -- latest writer ---------------------------------------------------------------------------------------------
+# Writes in the background, for a thread that must not wait for a disk.
+
+
+class LatestWriter:
+    """Calls ``write`` in a thread that exists while there is work. Newer content replaces content that waits.
+
+    ``write`` handles its own errors. One thread calls ``put`` and ``finish``.
+    """
+
+    def __init__(self, write: Callable[[bytes], object], thread_name: str) -> None:
+        self._write, self._thread_name = write, thread_name
+        self._mutex = threading.Lock()
+        self._waiting: bytes | None = None
+        self._thread: threading.Thread | None = None
+        self._pid = os.getpid()
+
+    def put(self, content: bytes) -> None:
+        """Have this written."""
+        with self._mutex:
+            self._waiting = content
+            if self._thread is None:
+                self._thread = threading.Thread(target=self._work, name=self._thread_name, daemon=True)
+                try:
+                    self._thread.start()
+                except RuntimeError:  # no thread is available; the next ``put`` or ``finish`` writes
+                    self._thread = None
+
+    def finish(self) -> None:
+        """Return when the latest content is written. A forked child leaves that to its parent."""
+        if os.getpid() == self._pid:
+            if (thread := self._thread) is not None:
+                thread.join()
+            self._work()
+
+    def _work(self) -> None:
+        while True:
+            with self._mutex:
+                content, self._waiting = self._waiting, None
+                if content is None:
+                    self._thread = None
+                    return
+            self._write(content)
+
+
+# -- saved files -----------------------------------------------------------------------------------------------
+# Reads and writes the files in which services save their state at a graceful stop (``vsync.core.saved_state``).
+#
+# Nothing here is fatal: without its file, a service starts as it would after a crash.
+
+
+class SavedFiles:
+    """The files ``SERVICE.saved`` of these services. Other files with that suffix belong to the user."""
+
+    def __init__(self, directory: Path, services: Iterable[str]) -> None:
+        self._directory = directory.absolute()
+        self._services = tuple(services)
+
+    def names(self) -> list[str]:
+        """Return the names that the files can have, including partial ones."""
+        return [f"{service}.saved{ending}" for service in self._services for ending in ("", ".new")]
+
+    def read(self) -> dict[str, bytes | UnusableFile]:
+        """Return each file by the name of its service, or the reason why it cannot be read."""
+        found: dict[str, bytes | UnusableFile] = {}
+        for service in self._services:
+            try:
+                found[service] = read_file(self._directory / f"{service}.saved", _largest_mib())
+            except FileNotFoundError:
+                pass
+            except OSError as error:
+                found[service] = UnusableFile(f"cannot be read: {error.strerror or error}")
+        return found
+
+    def write(self, service: str, pieces: Iterable[bytes]) -> None:
+        """Write a file durably, or log why that has failed. A partial file is removed: the disk may be full."""
+        path, began = self._directory / f"{service}.saved", boot_us()
+        temporary = path.with_name(f"{path.name}.new")
+        try:
+            with open(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
+                file.writelines(pieces)
+                file.flush()
+                os.fsync(file.fileno())
+                size = file.tell()
+            temporary.rename(path)
+            self._sync_directory()
+        except OSError as error:
+            with contextlib.suppress(OSError):
+                temporary.unlink()
+            consequence = "unless another node has saved it, the cluster starts as it would after a crash"
+            _log.warning("state_not_saved", path=str(path), error=error.strerror or str(error), effect=consequence)
+        else:
+            _log.info("state_saved", path=str(path), bytes=size, ms=(boot_us() - began) // 1000)
+
+    def remove(self) -> None:
+        """Delete the files, to free their space. Safety does not depend on that."""
+        for name in self.names():
+            with contextlib.suppress(OSError):
+                (self._directory / name).unlink()
+
+    def _sync_directory(self) -> None:
+        descriptor = os.open(self._directory, os.O_RDONLY | os.O_DIRECTORY)
+        try:
+            os.fsync(descriptor)
+        finally:
+            os.close(descriptor)
+
+
+def _largest_mib() -> int:
+    """A start holds a file twice. Without this limit, the kernel would kill the node instead of refusing memory."""
+    return os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") // 2 >> 20

@@ -4,7 +4,7 @@ from dlm.node.locks.confirmations import Confirmations
 from tests.dlm.keeping import LEASE_S, KeepStage
 from tests.lab.ring.frame_faults import TYPE_AT
 from tests.mutation import fails_with, reverted
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 from vsync.wire.frames import FrameType
 
 PUSHES_EARLY = reverted(

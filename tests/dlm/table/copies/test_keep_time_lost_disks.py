@@ -8,7 +8,7 @@ from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
 from tests.lab.ring.simulator.host import SESSION
 from tests.mutation import fails_with, reverted
 from vsync.config.new_cluster import keep_at_start
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 
 FILE_IS_IGNORED = reverted(keep_at_start, "max(stored_keep, config.timing.keep)", "stored_keep")
 

@@ -8,7 +8,7 @@ from random import Random
 
 from tests.lab.lock_bench.simulated.host import Host
 from vsync.errors import VsyncError
-from vsync.testing.scheduler import Scheduler
+from vsync.testing.virtual_node import Scheduler
 from vsync.types.timing import Timing
 from vsync.types.views import ClusterConfig, Peer
 

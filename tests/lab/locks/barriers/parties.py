@@ -19,7 +19,7 @@ from dlm.client.session.flows import Claims
 from dlm.recipes.barrier import Passage
 from tests.lab.locks.programs.process import Interrupted
 from tests.lab.locks.programs.program import Program
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 
 EXPECTED = (Interrupted, errors.LockTimeout, errors.LockLost, errors.NotConnected)
 

@@ -21,8 +21,8 @@ from tests.lab.locks.programs.plugin import USERS
 from tests.lab.locks.programs.process import SECOND, Interrupted
 from tests.lab.locks.programs.program import Program
 from tests.lab.ring.simulator.host import SimNode
+from vsync.testing.evs_views import Violation
 from vsync.testing.observations import Noted
-from vsync.testing.violation import Violation
 
 
 class World(facts.World):

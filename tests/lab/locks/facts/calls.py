@@ -25,7 +25,7 @@ from tests.lab.locks.programs.process import SECOND, Interrupted
 from tests.lab.locks.programs.program import Program
 from tests.lab.ring.disks.guarantee import Guarantee
 from tests.lab.ring.simulator.host import SimNode
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 
 #: What a correct call may raise under faults.
 EXPECTED = (

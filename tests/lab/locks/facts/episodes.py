@@ -13,7 +13,7 @@ from tests.lab.locks.programs.plugin import USERS
 from tests.lab.ring.disks.faults import Faults
 from tests.lab.ring.simulator.host import SimNode
 from tests.lab.ring.simulator.machine import FULL, HUNG
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 
 PROMPT = 0.25  #: leases within which a call ends that nothing delays; each timer that repairs something is longer
 

@@ -12,7 +12,7 @@ from __future__ import annotations
 import math
 from dataclasses import dataclass
 
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 
 MOST_ADDITIONS = 60  #: Each has a bit of its own, and their sum must fit into a ``count`` request.
 

@@ -15,7 +15,7 @@ from tests.lab.locks.swarm.run import no_logged_errors
 from tests.lab.ring.simulator.run import seldom_collected
 from tests.lab.ring.tools.spread import Outcome, add_seed_options, print_outcomes, spread
 from vsync.helpers.option_types import SEED
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 
 PROG = "python -m tests.lab.locks.facts"
 

@@ -17,8 +17,8 @@ from tests.lab.locks.rules import FenceRules, HolderRules, TableRules, ValueRule
 from tests.lab.ring.disks.stage import Stage
 from tests.lab.ring.simulator.host import SimNode
 from vsync.service import Service
+from vsync.testing.evs_views import Violation
 from vsync.testing.observations import Noted
-from vsync.testing.violation import Violation
 from vsync.types.views import ClusterConfig
 
 OPERATOR = 0  #: the user

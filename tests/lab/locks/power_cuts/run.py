@@ -16,8 +16,8 @@ from tests.lab.locks.power_cuts.ledger import Ledger
 from tests.lab.locks.power_cuts.programs import Programs
 from tests.lab.locks.power_cuts.writers import Writers
 from vsync.helpers.option_types import SEED, whole
+from vsync.testing.evs_views import Violation
 from vsync.testing.local_cluster import ClusterError, LocalCluster, LocalNode
-from vsync.testing.violation import Violation
 
 #: After each crash, grants wait for the lease and the keep time.
 TIMING = {

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from dlm.table.copies import outbox
 from dlm.table.messages import BATCH_START, Kind, decode
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 from vsync.types.views import Member
 
 if TYPE_CHECKING:

@@ -29,7 +29,7 @@ from tests.lab.locks.programs.names import has_recipes_value
 from tests.lab.locks.programs.process import SECOND, Interrupted
 from tests.lab.locks.programs.program import Program
 from tests.lab.locks.simulated_clients import join_name
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 
 R = TypeVar("R")
 ANYWHERE = (

@@ -12,7 +12,7 @@ from tests.lab.locks.programs.calls import RandomCalls
 from tests.lab.locks.programs.process import SECOND
 from tests.lab.locks.programs.program import Program
 from tests.lab.locks.table_watch import Entered
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 
 
 class Holding(RandomCalls):

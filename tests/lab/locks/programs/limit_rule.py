@@ -19,7 +19,7 @@ from tests.lab.locks.rules import contents_of
 from tests.lab.ring.simulator.cluster import SimCluster
 from tests.lab.ring.simulator.host import SimNode
 from tests.lab.ring.simulator.plugin import Plugin
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 
 SAMPLES_PER_LEASE = 4
 MARGIN = 1.03  #: A node adds 2 % for drifting clocks.

@@ -24,7 +24,7 @@ from tests.lab.locks.programs.plugin import Programs
 from tests.lab.ring.simulator.cluster import SimCluster
 from tests.lab.ring.simulator.host import SimNode
 from tests.lab.ring.simulator.plugin import Plugin
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 
 SAMPLES_PER_LEASE = 8
 RETURN_LEASES = 3  #: The rest of the last lease, and time to notice that the quorum is gone.

@@ -11,7 +11,7 @@ from tests.lab.locks.programs.calls import RandomCalls
 from tests.lab.locks.programs.names import JOB, SPARE_JOB
 from tests.lab.locks.programs.program import Program
 from tests.lab.locks.table_watch import Entered
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 
 PAUSES_PER_PERIOD = 20
 

@@ -20,8 +20,8 @@ from dlm.client.session.deadline import CLOCK
 from dlm.client.session.flows import CANCEL_SCOPE, Flow, Owner
 from dlm.client.session.janitor import do
 from vsync.ipc.reply import Signal
-from vsync.testing.scheduler import Scheduler
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
+from vsync.testing.virtual_node import Scheduler
 
 R = TypeVar("R")
 SECOND = 1_000_000

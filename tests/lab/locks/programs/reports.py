@@ -24,7 +24,7 @@ from dlm.client.session.core.lock_record import Record
 from dlm.client.session.flows import Flow
 from dlm.client.session.loss_log import LOCKS_LOG
 from dlm.types.locks import LockReport
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 
 if TYPE_CHECKING:
     from tests.lab.locks.programs.program import Program

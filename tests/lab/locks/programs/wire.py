@@ -8,7 +8,7 @@ from typing import Any
 
 import msgpack
 
-from vsync.testing.scheduler import Scheduler
+from vsync.testing.virtual_node import Scheduler
 
 Frame = list[Any]
 END: Frame = []  #: the other side has closed the connection

@@ -25,7 +25,7 @@ from tests.lab.locks.programs.process import SECOND, Interrupted
 from tests.lab.locks.programs.program import Program
 from tests.lab.ring.simulator.host import SimNode
 from vsync.service import Service
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 from vsync.types.views import ClusterConfig
 
 EXPECTED = (Interrupted, errors.LockTimeout, errors.LockLost, errors.NotConnected)

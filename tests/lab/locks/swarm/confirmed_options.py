@@ -14,7 +14,7 @@ from typing import Any
 
 from dlm.table.table import Table
 from tests.lab.locks.table_watch import Entered
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 from vsync.types.views import NO_RING, RingId
 
 _WORDS = ("fencing", "recovery", "lock_delay_ms")  #: not ``answer``, which a setting of the cluster can change too

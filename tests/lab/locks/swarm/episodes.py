@@ -24,7 +24,7 @@ from tests.lab.ring.faults.stalls import stall_majority
 from tests.lab.ring.simulator.cluster import SimCluster
 from tests.lab.ring.simulator.host import SESSION, SimNode
 from tests.lab.ring.simulator.plugin import Plugin
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 
 Steps = Iterator[int]
 POLL = TOKEN // 10

@@ -10,7 +10,7 @@ from dlm.protocol import arguments
 from tests.lab.ring.simulator.cluster import SimCluster
 from tests.lab.ring.simulator.host import SimNode
 from tests.lab.ring.simulator.plugin import Plugin
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 from vsync.types.limits import MemoryUse, notable_percent
 
 _IDLE, _NAME = 60_000, 2_000  #: the bytes of a daemon without locks, and of a name

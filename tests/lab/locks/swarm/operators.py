@@ -15,7 +15,7 @@ from tests.lab.locks.swarm.odd_requests import draw_request
 from tests.lab.ring.frame_faults import MESSAGE_FRAMES, TYPE_AT
 from tests.lab.ring.simulator.host import SESSION, SimNode
 from vsync.service import Credentials
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 
 if TYPE_CHECKING:
     from tests.lab.locks.swarm.plugin import SwarmPlugin

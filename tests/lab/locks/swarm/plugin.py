@@ -44,8 +44,8 @@ from tests.lab.locks.workload import LockPlugin
 from tests.lab.ring.simulator.cluster import SimCluster
 from tests.lab.ring.simulator.host import SimNode
 from vsync.service import Service
+from vsync.testing.evs_views import Violation
 from vsync.testing.observations import Noted
-from vsync.testing.violation import Violation
 from vsync.types.views import ClusterConfig
 
 _COMPARED_EVERY = 8  #: positions from one comparison of the tables to the next

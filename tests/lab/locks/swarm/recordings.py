@@ -12,7 +12,7 @@ from dlm.table.copies import recording
 from tests.lab.locks.rules import TableRules
 from tests.lab.ring.simulator.cluster import SimCluster
 from tests.lab.ring.simulator.host import SimNode
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 
 FIRST_SESSION = 400_000
 

@@ -19,7 +19,7 @@ from tests.lab.ring.faults.nemesis import Nemesis
 from tests.lab.ring.simulator.cluster import SimCluster
 from tests.lab.ring.simulator.deadline import Deadline
 from tests.lab.ring.simulator.run import seldom_collected
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 
 SECOND = 1_000_000
 MAX_EVENTS = 200_000  #: a run with more is taken for one that spins; the usual one has a thousand

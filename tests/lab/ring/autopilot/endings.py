@@ -16,7 +16,7 @@ from tests.lab.ring.autopilot.world import World
 from tests.lab.ring.simulator.host import SESSION
 from tests.lab.ring.simulator.options import SECOND
 from vsync.cluster.management.autopilot.votes import HANDOVER_MS
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 
 _PATIENCE = 30 * SECOND
 _CALL = 8 * SECOND  #: for a view change, and a look of a supervisor that has just made a round

@@ -13,7 +13,7 @@ from typing import NamedTuple
 from tests.lab.ring.autopilot.disk import SimDisk
 from vsync.cluster.keystore.folder import StoredNode
 from vsync.cluster.management.autopilot.seeker import Pledge
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 
 
 class Witnessed(NamedTuple):

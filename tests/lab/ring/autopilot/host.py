@@ -20,7 +20,7 @@ from vsync.cluster.seeds.environment import ID_BYTES, HostRuntime
 from vsync.cluster.seeds.supervisor import Supervisor
 from vsync.config.file import Site
 from vsync.errors import NotConnected
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 from vsync.transport.cluster_key import ClusterKey
 
 _SITE = Site(CLUSTER, TRANSPORT)

@@ -13,8 +13,8 @@ from tests.lab.ring.autopilot.vote_rules import VoteRules
 from vsync.cluster.keystore.autopilot import Identity
 from vsync.cluster.keystore.folder import StoredNode
 from vsync.cluster.management.changes import Draft
+from vsync.testing.evs_views import Violation
 from vsync.testing.observations import Viewed
-from vsync.testing.violation import Violation
 from vsync.transport.cluster_key import ClusterKey
 from vsync.types.node_list import NodeList
 from vsync.types.views import Member, View

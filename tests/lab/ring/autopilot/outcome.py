@@ -8,7 +8,7 @@ from tests.lab.ring.autopilot.ring import Ring
 from tests.lab.ring.autopilot.world import World
 from tests.lab.ring.simulator.options import SECOND
 from vsync.ring.state_record import StateRecord
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 from vsync.types.node_list import NodeList
 
 PATIENCE = 60 * SECOND  #: a probation of the roll call and several removals fit into it

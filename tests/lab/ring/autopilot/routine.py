@@ -12,7 +12,7 @@ from tests.lab.ring.autopilot.tasks import Process, Task
 from tests.lab.ring.autopilot.world import World
 from tests.lab.ring.simulator.options import SECOND
 from vsync.cluster.management.autopilot.votes import HANDOVER_MS
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 
 _ROLLED = 3  #: hosts in one rollout
 _LARGEST, _SMALLEST = 12, 3  #: hosts in a cluster that grows and shrinks

@@ -24,7 +24,7 @@ from tests.lab.ring.tools.spread import Outcome, add_seed_options, print_outcome
 from vsync.cluster.management.autopilot import duties
 from vsync.cluster.seeds import supervisor
 from vsync.helpers.option_types import SEED
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 
 __all__ = ["Outcome", "Workload", "main", "play", "run_seed"]
 

@@ -8,7 +8,7 @@ from typing import Any, Generic, TypeVar
 
 from vsync.errors import RequestFailed
 from vsync.ipc.reply import Signal
-from vsync.testing.scheduler import Scheduler
+from vsync.testing.virtual_node import Scheduler
 
 _T = TypeVar("_T")
 Task = Generator[int, None, _T]

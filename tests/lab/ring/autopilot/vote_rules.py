@@ -9,8 +9,8 @@ from tests.lab.ring.autopilot.disk import identities
 from vsync.cluster.keystore.autopilot import Identity
 from vsync.cluster.keystore.contents import KeyStore
 from vsync.cluster.management.autopilot.votes import HANDOVER_MS
+from vsync.testing.evs_views import Violation
 from vsync.testing.observations import Viewed
-from vsync.testing.violation import Violation
 from vsync.types.node_list import NodeList
 from vsync.types.views import Member, View
 

@@ -16,7 +16,7 @@ from tests.lab.ring.simulator.options import SECOND, LinkOptions
 from tests.lab.ring.simulator.plugin import Plugin
 from vsync.cluster.keystore.contents import KeyStore
 from vsync.cluster.keystore.folder import StoredNode
-from vsync.testing.scheduler import Scheduler
+from vsync.testing.virtual_node import Scheduler
 from vsync.transport.cluster_key import KEY_BYTES, ClusterKey
 from vsync.transport.key_change import Keys
 

@@ -12,7 +12,7 @@ from __future__ import annotations
 from tests.lab.ring.simulator.cluster import SimCluster
 from tests.lab.ring.simulator.former_release import FormerCore
 from tests.lab.ring.simulator.host import SimNode
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 
 
 class Guarantee:

@@ -18,7 +18,7 @@ from tests.lab.ring.simulator.host import SimNode
 from tests.lab.ring.simulator.plugin import Plugin
 from tests.lab.ring.simulator.sick_ports import store_of
 from tests.lab.ring.trace import Frame
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 
 PATIENCE = 40  #: Each lost table costs a lease and the keep time, and holders of one lock take turns.
 

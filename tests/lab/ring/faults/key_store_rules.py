@@ -10,8 +10,8 @@ from bisect import insort
 from collections.abc import Collection
 from itertools import pairwise
 
+from vsync.testing.evs_views import Violation
 from vsync.testing.observations import Viewed
-from vsync.testing.violation import Violation
 from vsync.types.node_list import NodeList
 from vsync.types.views import View
 

@@ -14,7 +14,7 @@ from tests.lab.ring.simulator.cluster import SimCluster
 from tests.lab.ring.simulator.host import SESSION, SimNode
 from tests.lab.ring.simulator.options import other_leases
 from tests.lab.ring.simulator.plugin import Plugin
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 from vsync.types.settings import ANSWER, ANSWERS, Settings
 
 

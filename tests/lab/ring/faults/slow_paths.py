@@ -15,7 +15,7 @@ from tests.lab.ring.simulator.direct_port import DATAGRAM, KINDS, DirectPort
 from tests.lab.ring.simulator.network import Link
 from tests.lab.ring.simulator.options import SECOND, LinkOptions
 from tests.lab.ring.simulator.plugin import Plugin
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 from vsync.transport.bundles import WORKING_RING
 from vsync.transport.direct.proof import MAX_SUSPENSION_US
 

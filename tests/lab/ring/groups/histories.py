@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from tests.lab.ring.wgl import NEVER, Call, Undecided, linearize
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 
 ABSENT = 0  #: in place of a value; values are positive
 _ANY = -1  #: the value with which a generation begins that was resumed from an older copy

@@ -21,7 +21,7 @@ from itertools import pairwise
 from typing import Any
 
 from vsync.client.events import Message, Process, View
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 
 _Ring = tuple[int, int]
 

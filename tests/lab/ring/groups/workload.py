@@ -18,7 +18,7 @@ from vsync.client import inbox
 from vsync.client.events import Message, Process, View
 from vsync.client.membership import Membership
 from vsync.errors import NotConnected, RequestFailed
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 
 if TYPE_CHECKING:
     from tests.lab.ring.simulator.cluster import SimCluster

@@ -29,8 +29,8 @@ from tests.lab.ring.simulator.plugin import Plugin
 from tests.lab.ring.trace import Trace
 from vsync.core.core import Core
 from vsync.ring import State
-from vsync.testing.scheduler import Scheduler
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
+from vsync.testing.virtual_node import Scheduler
 from vsync.types.timing import Timing
 from vsync.types.views import ClusterConfig, Peer
 

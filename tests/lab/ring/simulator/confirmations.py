@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from vsync.ring import Engine
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 from vsync.types.views import INDEX_BITS
 from vsync.wire.frames import SAFE
 

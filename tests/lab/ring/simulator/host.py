@@ -24,8 +24,8 @@ from vsync.service import Credentials, Kill, Service, SharedMemory, Spawn
 from vsync.services.groups.stored import StoreReplicas
 from vsync.store.blocks import ReadBlock
 from vsync.store.store import WriteRows
+from vsync.testing.evs_views import Violation
 from vsync.testing.observations import Crashed, Noted, Started
-from vsync.testing.violation import Violation
 from vsync.types.limits import MemoryUse
 from vsync.types.views import ClusterConfig, View
 

@@ -11,7 +11,7 @@ from random import Random
 
 from tests.lab.ring.simulator.options import LinkOptions
 from tests.lab.ring.simulator.sick_ports import Link, SickPorts, store_of
-from vsync.testing.scheduler import Scheduler
+from vsync.testing.virtual_node import Scheduler
 
 __all__ = ["Link", "Network"]
 

@@ -29,7 +29,7 @@ from tests.lab.ring.simulator.options import Options
 from tests.lab.ring.simulator.plugin import Plugin
 from tests.lab.ring.trace import Trace
 from vsync.ring.ordering.forwarding import unwatched_rest
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 from vsync.wire.frames import DATA, FORWARD
 
 Measured = dict[str, tuple[int, int]]

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from tests.lab.ring.frame_faults import TYPE_AT
 from vsync.services.states.messages import TAG
-from vsync.testing.scheduler import Scheduler
+from vsync.testing.virtual_node import Scheduler
 from vsync.wire.frames import MAGIC, FrameType
 from vsync.wire.report_frame import decode_report
 

@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from tests.lab.ring.groups.histories import generation_order
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 
 
 class Known(NamedTuple):

@@ -55,7 +55,7 @@ TINY: dict[str, tuple[float, tuple[int, ...]]] = {
     "vsync.store.store.LISTEN_US": (0.2, (2, 20_000)),
     "vsync.replicas.upload.PIECE_BYTES": (0.7, (20, 60)),
     "vsync.replicas.own_calls.BATCH_CALLS": (0.3, (1, 2)),
-    "vsync.replicas.gathering.LONGEST_WAIT_S": (0.2, (0, 1)),
+    "vsync.replicas.own_calls.LONGEST_WAIT_S": (0.2, (0, 1)),
 }
 
 

@@ -19,7 +19,7 @@ from vsync.errors import Diverged, NotConnected, NotMember, RequestFailed, Resul
 from vsync.ipc.reply import Reply
 from vsync.replicas.driver.flows import Driver
 from vsync.replicas.driver.steps import Options
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 
 if TYPE_CHECKING:
     from tests.lab.ring.simulator.host import SimNode

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 from vsync.client.inbox import Inbox
 from vsync.ipc.reply import Signal
 from vsync.replicas.driver.environment import Event, Runtime
-from vsync.testing.scheduler import Scheduler
+from vsync.testing.virtual_node import Scheduler
 
 if TYPE_CHECKING:
     from tests.lab.ring.states.program import Program

@@ -15,7 +15,7 @@ from tests.lab.ring.states.plan import draw
 from tests.lab.ring.states.world import World
 from tests.lab.ring.tools.spread import Outcome, add_seed_options, print_outcomes, spread
 from vsync.helpers.option_types import SEED
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 
 PROG = "python -m tests.lab.ring.states"
 

@@ -22,8 +22,8 @@ from tests.lab.ring.states.runtime import SECOND
 from vsync.services.states.catalog import BLOCK, GLOBAL, PAST, STATE
 from vsync.store.blocks import PLENTY
 from vsync.store.copies import Stamp
+from vsync.testing.evs_views import Violation
 from vsync.testing.observations import Noted
-from vsync.testing.violation import Violation
 
 MOST_PROGRAMS = 6
 

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.lab.locks.facts.histories import Register, Sum
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 
 
 def broken_rule(read, *args):

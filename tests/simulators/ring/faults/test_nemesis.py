@@ -26,7 +26,7 @@ from tests.lab.ring.simulator.cluster import SimCluster
 from tests.lab.ring.simulator.options import LinkOptions, Options, scaled
 from tests.lab.ring.simulator.run import run
 from tests.lab.ring.tools.seeds import coverage
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 from vsync.types.views import Member, RingId
 from vsync.wire.frames import FrameType, Packet, encode_data, encode_header
 from vsync.wire.membership_frames import Join, encode_join

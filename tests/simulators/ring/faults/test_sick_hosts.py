@@ -9,7 +9,7 @@ from tests.lab.ring.simulator.options import SECOND, Options
 from tests.lab.ring.simulator.run import run
 from tests.lab.ring.simulator.sick_ports import PortFault, SickPorts
 from tests.vsync.scenarios.sick_nodes import flap, running, sick
-from vsync.testing.scheduler import Scheduler
+from vsync.testing.virtual_node import Scheduler
 
 SPELLS = (
     "pauses", "slow disk", "loss", "delay", "flapping", "one way cut", "narrow port", "crash loop", "outage",

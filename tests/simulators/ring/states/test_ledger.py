@@ -3,7 +3,7 @@
 import pytest
 
 from tests.lab.ring.states.ledger import Ledger
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 
 OLD, FIRST, NEXT = "1.1:1", "1.2:4", "1.3:4"
 

@@ -154,7 +154,7 @@ async def _acquire(node, timeout=None):
 @pytest.mark.parametrize("end", [end_by_stop, end_by_kill, end_between_two_nodes])
 def test_calls_without_a_timeout_fail_when_the_node_has_really_stopped(end, tmp_path, monkeypatch, caplog):
     """A new cluster grants no lock at first, so the requests wait."""
-    monkeypatch.setattr("vsync.replicas.driver.rejoin.PATIENCE_S", 10 * PATIENCE_S)
+    monkeypatch.setattr("vsync.replicas.driver.steps.PATIENCE_S", 10 * PATIENCE_S)
     with ThreadPoolExecutor() as pool, seeded(tmp_path / "a", process=end is end_by_kill) as node:
         locks, shared = dlm.Client(node), vsync.ReplicatedDict(node, "d")
         shared.set("k", 1, timeout=PATIENCE_S)

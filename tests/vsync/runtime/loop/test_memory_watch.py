@@ -7,8 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from vsync.runtime.loop.cgroups import cpu_share
-from vsync.runtime.loop.memory_watch import LONGEST_S, SHORTEST_S, MemoryWatch, limit_of, used_by
+from vsync.runtime.loop.memory_watch import LONGEST_S, SHORTEST_S, MemoryWatch, cpu_share, limit_of, used_by
 
 V2 = "0::/a/b\n", "/", "cgroup2 cgroup2 rw"
 V1 = "5:cpu:/x\n4:blkio,memory:/a/b\n0::/\n", "/", "cgroup cgroup rw,blkio,memory"

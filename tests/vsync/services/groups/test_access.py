@@ -12,7 +12,7 @@ from tests.vsync.group_bus import Bus, packed
 from tests.vsync.running import alone
 from vsync.client.group import Group
 from vsync.client.watch import GroupWatch
-from vsync.config.groups import read_groups
+from vsync.config.file import read_groups
 from vsync.config.table import Section
 from vsync.errors import ConfigError, NotMember, RequestFailed
 from vsync.service import Credentials

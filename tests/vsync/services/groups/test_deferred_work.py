@@ -6,7 +6,7 @@ import pytest
 
 from tests.vsync.group_bus import Bus, packed
 from vsync.client.events import View
-from vsync.client.view_changes import ViewChange
+from vsync.client.inbox import ViewChange
 from vsync.services.groups import deferred_work
 from vsync.services.groups import service as listing
 from vsync.services.groups.service import BEHIND

@@ -9,7 +9,7 @@ from dlm.node.hold_limits import HoldLimits
 from tests.dlm.hold_limits import LIMIT_S, SLACK_S, limited, local_and_remote, passes_on
 from tests.dlm.keeping import FOREVER, KEEP_S, LEASE_S, KeepStage
 from tests.mutation import fails_with, reverted
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 
 
 def renew(stage, holder, held):

@@ -13,7 +13,7 @@ from dlm.client.session.keeping.keeper import Keeper
 from dlm.client.session.keeping.keeps import oldest
 from tests.dlm.keeping import FOREVER, LEASE_S, KeepStage
 from tests.mutation import fails_with, reverted
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 
 
 def test_the_program_may_take_a_lock_between_any_two_steps_of_a_look():

@@ -12,7 +12,7 @@ from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
 from tests.lab.locks.programs.beliefs import would_be_valid
 from tests.lab.locks.programs.wire import END
 from tests.lab.ring.simulator.host import SESSION
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 
 WAY_US = 200  #: of a frame between a remote program and its node
 PAUSE_S = LEASE_S / 2  #: long enough for a move and for the node to keep a lock, but no reason to lose one

@@ -18,7 +18,7 @@ from tests.lab.locks.programs.beliefs import Belief
 from tests.lab.locks.programs.late.holders import Outlasting
 from tests.lab.locks.programs.names import LONG_JOB
 from tests.lab.locks.programs.process import SECOND
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 
 
 class _End(NamedTuple):

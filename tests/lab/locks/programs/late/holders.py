@@ -15,7 +15,7 @@ from tests.lab.locks.programs.calls import PERMITS
 from tests.lab.locks.programs.late.suspensions import FORGETTING_LEASES
 from tests.lab.locks.programs.late.tasks import Once
 from tests.lab.locks.programs.process import SECOND
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 
 _MODES = (Mode.EX, Mode.EX, Mode.EX, Mode.PW, Mode.PR, Mode.PR, Mode.CR, Mode.NL)
 _LAST_LEASES = 6  #: A task lingers for so long after the last outage, at most.

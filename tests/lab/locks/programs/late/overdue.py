@@ -26,7 +26,7 @@ from tests.lab.locks.simulated_clients import split_name
 from tests.lab.locks.table_watch import Entered
 from tests.lab.ring.simulator.cluster import SimCluster
 from tests.lab.ring.simulator.plugin import Plugin
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 
 SAMPLES_PER_LEASE = 8
 DRIFT = 1.03  #: Of a time that a node measures.

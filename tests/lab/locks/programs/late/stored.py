@@ -12,7 +12,7 @@ from tests.lab.locks.programs.calls import EXPECTED
 from tests.lab.locks.programs.late.holders import Outlasting
 from tests.lab.locks.programs.process import SECOND
 from tests.lab.locks.programs.program import Program
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 
 
 class Storing(Outlasting):

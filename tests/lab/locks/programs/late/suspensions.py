@@ -33,7 +33,7 @@ from tests.lab.locks.simulated_clients import join_name, split_name
 from tests.lab.ring.simulator.cluster import SimCluster
 from tests.lab.ring.simulator.host import SimNode
 from tests.lab.ring.simulator.plugin import Plugin
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 
 SAMPLES_PER_LEASE = 4
 NOTICE_LEASES = 3  #: A remote program may need this long to give up a silent node.

@@ -17,8 +17,8 @@ from tests.lab.locks.table_watch import Entered
 from tests.lab.ring.simulator.cluster import SimCluster
 from tests.lab.ring.simulator.host import SimNode
 from tests.lab.ring.simulator.plugin import Plugin
+from vsync.testing.evs_views import Violation
 from vsync.testing.observations import Noted, Viewed
-from vsync.testing.violation import Violation
 from vsync.types.views import NO_RING, RingId
 
 WAIT_KEEP_TIMES = 3  #: how long a restored table waits for goodbyes, with the short keep times of the simulator

@@ -24,7 +24,7 @@ from tests.lab.locks.swarm.plan import LEASE, TIMING, TOKEN, Plan
 from tests.lab.ring.simulator.cluster import SimCluster
 from tests.lab.ring.simulator.host import SESSION, SimNode
 from vsync.core.saved_state import file_pieces, stamp_and_content
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 
 #: Healthy programs are ready within a lease, and holders that cannot keep their locks get another one.
 STOP_LIMIT = 3 * LEASE

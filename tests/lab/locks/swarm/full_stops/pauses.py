@@ -15,8 +15,8 @@ from tests.lab.locks.programs.program import Program
 from tests.lab.ring.simulator.cluster import SimCluster
 from tests.lab.ring.simulator.host import SimNode
 from tests.lab.ring.simulator.plugin import Plugin
+from vsync.testing.evs_views import Violation
 from vsync.testing.observations import Noted, Viewed
-from vsync.testing.violation import Violation
 from vsync.types.views import Member
 
 _VERBS = ("lock", "lock_all", "move_turn")

@@ -21,8 +21,8 @@ from tests.lab.ring.simulator.cluster import SimCluster
 from tests.lab.ring.simulator.host import SimNode
 from tests.lab.ring.simulator.plugin import Plugin
 from vsync.core.saved_state import Stamp, content_of
+from vsync.testing.evs_views import Violation
 from vsync.testing.observations import Noted, Started, Viewed
-from vsync.testing.violation import Violation
 from vsync.types.views import RingId, View
 
 FILE = "dlm"  #: the key of the saved table in ``SimMachine.saved``

@@ -29,8 +29,8 @@ from tests.lab.locks.swarm.overload.order import NEW_LOCKS, OrderRules
 from tests.lab.locks.swarm.overload.scripts import FAST, SECOND, Overload
 from tests.lab.locks.swarm.plan import Plan
 from tests.lab.ring.simulator.host import SimNode
+from vsync.testing.evs_views import Violation
 from vsync.testing.observations import Noted
-from vsync.testing.violation import Violation
 
 FAIR_US = SECOND
 #: Of ``Overload.capacity``, under a steady load with timeouts. Frames leave about 70 % of it without overload.

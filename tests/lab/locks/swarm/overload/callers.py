@@ -17,7 +17,7 @@ from dlm.client.session.core.request_window import Unsent
 from tests.lab.locks.programs.process import Interrupted
 from tests.lab.locks.programs.program import Program
 from tests.lab.locks.swarm.overload.scripts import SECOND
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 
 GREEDY = b"greedy"  #: the beginning of the names that one call uses
 HOT = b"hot"  #: the name of all waiters

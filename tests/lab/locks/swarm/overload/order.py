@@ -15,7 +15,7 @@ from typing import Any
 
 from tests.lab.ring.simulator.host import SimNode
 from vsync.service import Service
-from vsync.testing.violation import Violation
+from vsync.testing.evs_views import Violation
 
 NEW_LOCKS = frozenset({"lock", "lock_all"})
 

@@ -23,8 +23,8 @@ from tests.lab.ring.network_namespaces import NetnsCluster, missing
 from vsync.client.events import Message
 from vsync.errors import VsyncError
 from vsync.helpers.option_types import SEED, duration, whole
+from vsync.testing.evs_views import Violation
 from vsync.testing.local_cluster import LocalNode, start_child
-from vsync.testing.violation import Violation
 from vsync.transport.config import TRANSPORTS
 
 NODES = 5

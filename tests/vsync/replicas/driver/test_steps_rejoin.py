@@ -19,7 +19,7 @@ from tests.vsync.memory_nodes import WAIT
 from tests.waiting import until
 from vsync import ReplicatedDict
 from vsync.ipc import restart_note
-from vsync.replicas.driver import rejoin
+from vsync.replicas.driver import steps
 
 pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing]
 
@@ -134,8 +134,8 @@ def test_writes_under_way_at_a_crash_are_applied_once(cluster):
 
 
 def test_a_call_still_waits_when_the_new_daemon_has_removed_its_restart_note(cluster, monkeypatch):
-    monkeypatch.setattr(rejoin, "PATIENCE_S", 0)
-    node, request, polls = cluster.nodes[0], rejoin.Rejoin._request, []
+    monkeypatch.setattr(steps, "PATIENCE_S", 0)
+    node, request, polls = cluster.nodes[0], steps.Rejoin._request, []
     socket = Path(node.url.removeprefix("unix://"))
 
     def request_after_the_note_has_gone(self):
@@ -143,7 +143,7 @@ def test_a_call_still_waits_when_the_new_daemon_has_removed_its_restart_note(clu
         if polls.count(False) > 2:
             request(self)
 
-    monkeypatch.setattr(rejoin.Rejoin, "_request", request_after_the_note_has_gone)
+    monkeypatch.setattr(steps.Rejoin, "_request", request_after_the_note_has_gone)
     with vsync.connect(node.url) as client, ReplicatedDict(client, "slow restart") as shared:
         shared["k"] = 1
         cluster.leave(node.name)
@@ -155,7 +155,7 @@ def test_a_call_still_waits_when_the_new_daemon_has_removed_its_restart_note(clu
 
 
 def test_calls_fail_while_the_daemon_stays_away_and_work_when_it_is_back(cluster, monkeypatch, caplog):
-    monkeypatch.setattr(rejoin, "PATIENCE_S", 0)
+    monkeypatch.setattr(steps, "PATIENCE_S", 0)
     node = cluster.nodes[0]
 
     async def close_while_away():

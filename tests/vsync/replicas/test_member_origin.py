@@ -8,7 +8,7 @@ from tests.vsync.replicas.importing.files import CLUSTER, EPOCH, position, recor
 from vsync.replicas.importing.snapshot_file import exported
 from vsync.replicas.importing.source import Source
 from vsync.replicas.link import NOWHERE, Peer
-from vsync.replicas.origin import IMPORTING_S, RESUME, RETURNING_S, Origin
+from vsync.replicas.member import IMPORTING_S, RESUME, RETURNING_S, Origin
 
 ANSWER = {"exists": False, "lost": "used", "cluster": CLUSTER, "cleared": NOWHERE, "uploading": False}
 STORED = {"exists": True, "generation": (5, 1, 1)}

@@ -15,7 +15,7 @@ import dlm
 import vsync
 from tests.waiting import until
 from vsync.cli import demo
-from vsync.cli.demo.development import development_cluster
+from vsync.cli.demo import development_cluster
 from vsync.ipc.remote.key_list import read_key_list
 from vsync.testing.local_cluster import die_with_parent, free_ports
 

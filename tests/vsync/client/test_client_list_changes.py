@@ -20,7 +20,7 @@ COMMANDS = {
 @pytest.fixture(autouse=True)
 def no_pause(monkeypatch):
     """Only requests advance the simulated clock."""
-    monkeypatch.setattr("vsync.client.list_changes._PAUSE_S", 0)
+    monkeypatch.setattr("vsync.client.client._PAUSE_S", 0)
 
 
 class Rig(Plugin):

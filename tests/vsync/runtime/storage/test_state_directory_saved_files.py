@@ -8,8 +8,7 @@ import sys
 
 from vsync.core.saved_state import UnusableFile
 from vsync.ring.state_record import StateRecord
-from vsync.runtime.storage.saved_files import SavedFiles
-from vsync.runtime.storage.state_directory import StateDirectory, delete_node
+from vsync.runtime.storage.state_directory import SavedFiles, StateDirectory, delete_node
 
 
 def test_only_the_owner_can_read_the_names_of_locks(tmp_path):
@@ -62,7 +61,7 @@ def test_a_file_that_exceeds_the_memory_of_the_process_is_reported_instead_of_ra
     os.truncate(tmp_path / "dlm.saved", 400 << 20)
     program = """if True:
         import pathlib, resource
-        from vsync.runtime.storage.saved_files import SavedFiles
+        from vsync.runtime.storage.state_directory import SavedFiles
         resource.setrlimit(resource.RLIMIT_AS, (300 << 20, 300 << 20))
         print(SavedFiles(pathlib.Path(), ["dlm"]).read()["dlm"])"""
     done = subprocess.run([sys.executable, "-c", program], cwd=tmp_path, capture_output=True, text=True, check=True)

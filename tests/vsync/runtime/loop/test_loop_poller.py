@@ -7,8 +7,8 @@ import select
 import pytest
 import zmq
 
-from vsync.runtime.loop import poller
-from vsync.runtime.loop.poller import Poller
+from vsync.runtime.loop import loop
+from vsync.runtime.loop.loop import Poller
 
 
 @pytest.fixture
@@ -24,7 +24,7 @@ def readable(stack):
 
 
 def test_many_busy_clients_do_not_hide_the_ring(stack, monkeypatch):
-    monkeypatch.setattr(poller, "_MAX_EVENTS_IF_BUSY", 40)
+    monkeypatch.setattr(loop, "_MAX_EVENTS_IF_BUSY", 40)
     epoll = stack.enter_context(select.epoll())
     clients = {readable(stack) for _ in range(200)}
     for client in clients:

@@ -2,9 +2,8 @@
 
 import pytest
 
-from vsync.replicas.gathering import LONGEST_WAIT_S
 from vsync.replicas.link import Link, Machine
-from vsync.replicas.own_calls import Call, Outbox
+from vsync.replicas.own_calls import LONGEST_WAIT_S, Call, Outbox
 
 ROUND_TRIP_S, WAKE_S = 0.003, 0.0001
 

@@ -7,7 +7,7 @@ import weakref
 
 import pytest
 
-from vsync.runtime import gc_tuning as garbage
+from vsync.runtime import process_setup as garbage
 
 
 class Knot:

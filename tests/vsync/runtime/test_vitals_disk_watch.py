@@ -5,12 +5,12 @@ from __future__ import annotations
 import threading
 
 from tests.waiting import until
-from vsync.runtime import disk_watch
-from vsync.runtime.disk_watch import SLOW_SHOWN_US, DiskWatch
+from vsync.runtime import vitals
+from vsync.runtime.vitals import SLOW_SHOWN_US, DiskWatch
 
 
 def test_a_disk_is_slow_for_a_while_after_a_slow_write(monkeypatch):
-    monkeypatch.setattr(disk_watch, "boot_us", iter([1, 350_001]).__next__)
+    monkeypatch.setattr(vitals, "boot_us", iter([1, 350_001]).__next__)
     watch = DiskWatch("state", lambda: None)
     with watch.writing():
         pass
@@ -20,8 +20,8 @@ def test_a_disk_is_slow_for_a_while_after_a_slow_write(monkeypatch):
 
 
 def test_the_node_does_not_go_on_while_its_transport_is_lent(monkeypatch):
-    monkeypatch.setattr(disk_watch, "HUNG_US", 1)
-    monkeypatch.setattr(disk_watch, "LOOK_S", 0.01)
+    monkeypatch.setattr(vitals, "HUNG_US", 1)
+    monkeypatch.setattr(vitals, "LOOK_S", 0.01)
     steps, went_on = [], threading.Event()
 
     def tell():

@@ -4,7 +4,7 @@ import logging
 from collections import deque
 from types import SimpleNamespace
 
-from vsync.replicas.driver.log import QUIET_S, ReplicaLog
+from vsync.replicas.driver.steps import QUIET_S, ReplicaLog
 
 
 def test_a_brief_interruption_is_quiet_and_a_lasting_one_is_logged_once(caplog):
