@@ -67,7 +67,7 @@ WRAPPED = {
         ("Place.write_config", None, at("configuration written")),
     ],
     "vsync.cluster.setup.join": [("_ask", None, at("reply received")), ("join", None, at("command ends"))],
-    "vsync.cluster.management.answers": [("Answers._join", at("request sent"), None)],
+    "vsync.cluster.management.manager": [("Answers._join", at("request sent"), None)],
     "vsync.cluster.management.changes": [
         ("Changes.propose", name_change, None),
         ("Changes.name_in_list", fetched, None),

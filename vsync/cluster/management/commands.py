@@ -5,7 +5,7 @@ from __future__ import annotations
 import secrets
 import time
 import zlib
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 from datetime import date
 from typing import Any
@@ -23,13 +23,14 @@ from vsync.cluster.management.invited_hosts import check_quorum_lasts, invited, 
 from vsync.cluster.management.local_store import LocalStore, key_list_of
 from vsync.cluster.management.member_calls import Members
 from vsync.cluster.management.own_node import OwnNode, Standing
-from vsync.cluster.management.rotation import Rotation
 from vsync.errors import RequestFailed
 from vsync.helpers.logs import get_logger
 from vsync.helpers.shapes import either, fits
 from vsync.ipc.framing import MAX_IPC_FRAME
 from vsync.ipc.remote.key_changes import certificate_of, check_new_key
 from vsync.ipc.remote.key_list import MAX_ID, ClientKey
+from vsync.transport.cluster_key import ClusterKey
+from vsync.transport.key_change import Keys
 from vsync.types.status.node import ConflictKind
 
 MAX_INVITATIONS = 200
@@ -284,3 +285,62 @@ def _client_list(standing: Standing, store: KeyStore) -> dict[str, Any]:
         "addresses": [peer.addresses[0] for peer in standing.node_list.peers],
         **_absent(standing),
     }
+
+
+# -- rotation --------------------------------------------------------------------------------------------------
+# ``vsync keys rotate``: the three steps of ``vsync.transport.key_change``, each a change of the key store.
+#
+# The key store shows which step is next, so any member can finish a rotation that another one began. But a node
+# that has been removed since may have the key of that rotation. So a command ends only when a key of its own has
+# been in force, and no node that it was sent to has left the cluster.
+
+
+class Rotation:
+    """One command. ``force``: go on without the absent nodes.
+
+    ``let_ring_recover`` is called once before each step but the first. Every step is a view change, and the second
+    one also replaces all ``zmq`` connections. Without a pause, the stalls add up until a healthy node is excluded.
+    """
+
+    def __init__(self, force: bool, let_ring_recover: Callable[[], None] = lambda: None) -> None:
+        self.resumed = False  #: it has found another command's rotation under way
+        self._force, self._let_ring_recover = force, let_ring_recover
+        self._recovered_with: Keys | None = None
+        self._new = ClusterKey.generate()
+        self._replaces: ClusterKey | None = None
+        self._accepted = False  # by a key store that was in force
+        self._sent_to: set[tuple[int, int]] = set()  # id and ``added_in`` of each node that may have the new key
+
+    def next_draft(self, standing: Standing, store: KeyStore) -> Draft | None:
+        """Return the next step, or ``None`` after the last one. Raises ``RequestFailed``."""
+        keys = store.keys
+        machines = set(zip(standing.node_list.nodes, standing.node_list.added, strict=True))
+        if not self._sent_to <= machines:
+            self._choose_key(None)
+        self._sent_to |= machines
+        self._accepted |= self._new in keys.accepted
+        if self._accepted and not store.changes_key:
+            return None
+        if standing.absent and not self._force:
+            names = ", ".join(peer.name for peer in standing.absent)
+            raise RequestFailed(
+                "absent",
+                f"cannot rotate the key while nodes are absent ({names}); "
+                "start or remove them and repeat the command, or use --force, which locks them out",
+            )
+        if not store.changes_key:
+            if keys.key != self._replaces:  # other commands may have put this one's key in force and retired it
+                self._choose_key(keys.key)
+                self._sent_to = machines
+            # Whoever knew the former key may have made invitations.
+            return Draft(replace(store, keys=Keys(keys.key, next_key=self._new), invitations=()))
+        self.resumed |= not self._accepted
+        if keys != self._recovered_with:
+            self._let_ring_recover()
+            self._recovered_with = keys
+        after = Keys(keys.next_key, previous_key=keys.key) if keys.next_key else Keys(keys.key)
+        return Draft(replace(store, keys=after))
+
+    def _choose_key(self, replaces: ClusterKey | None) -> None:
+        self._new, self._replaces = ClusterKey.generate(), replaces
+        self._accepted, self._sent_to = False, set()

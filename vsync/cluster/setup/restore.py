@@ -5,7 +5,9 @@ from __future__ import annotations
 import hashlib
 import secrets
 import shutil
-from collections.abc import Callable, Mapping, Sequence
+import ssl
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from functools import partial
 from typing import Any
@@ -13,7 +15,9 @@ from typing import Any
 from vsync.cluster.keystore.backup import Backup, FormerNode
 from vsync.cluster.keystore.contents import KeyStore
 from vsync.cluster.keystore.folder import Folder, StoredNode
+from vsync.cluster.keystore.ports import client_address, join_address
 from vsync.cluster.lifecycle import Action, Command, HostState, decide
+from vsync.cluster.management.certificates import caller_context, is_of_seeker
 from vsync.cluster.management.inquiry import ask_nodes
 from vsync.cluster.seeds.lookup import resolve
 from vsync.cluster.setup import readiness
@@ -22,11 +26,13 @@ from vsync.cluster.setup.init import Wishes, check_nobody_calls, init
 from vsync.cluster.setup.own_identity import own_listen
 from vsync.cluster.setup.place import Place, writing
 from vsync.cluster.setup.service import Daemon
-from vsync.cluster.setup.survivors import survivors
 from vsync.config import addresses
 from vsync.config.file import cluster_name
 from vsync.errors import ConfigError
 from vsync.helpers.clock import EPOCH_2024_S, first_ring_seq
+from vsync.helpers.url import host_and_port
+from vsync.ipc.remote.host_names import connect
+from vsync.ipc.remote.key_changes import certificate_of
 from vsync.ring.membership.admission import HIGHEST_LEAP, RING_MARGIN
 from vsync.ring.state_record import StateRecord
 from vsync.runtime.storage.state_directory import STORES, StateDirectory
@@ -184,3 +190,49 @@ def _write_past(backup: Backup, directory: StateDirectory) -> None:
     directory.store_keep(timing.keep)
     for name in STORES:
         directory.open_store(name, Copy(_RESTORED, backup.stores.get(name, {}), is_new=False))
+
+
+# -- survivors -------------------------------------------------------------------------------------------------
+# Finds nodes of a backed-up cluster that still run. A restore beside them would grant each lock twice.
+#
+# The cluster key may have changed since the backup. The certificate at the port for remote clients has not.
+
+ANSWER_S = 2.0
+_THREADS = 32
+
+
+def survivors(backup: Backup, also: Iterable[str] = ()) -> list[str]:
+    """Return where a node answers that may belong to the backup's cluster: at its addresses, or at ``also``."""
+    certificate = ssl.PEM_cert_to_DER_cert(certificate_of(backup.node_pem))
+
+    def may_have_survived(address: str) -> bool:
+        if shown := _certificate_at(client_address(address)):
+            return shown == certificate
+        # A paused daemon shows no certificate, and an adopted node may serve remote clients at another port.
+        # A host that has lost its disk and is waiting for its seeds listens at the join port too, but has no node.
+        port = join_address(address)
+        return _accepts_connections(port) and not is_of_seeker(_certificate_at(port) or b"")
+
+    addresses = list(dict.fromkeys([*(address for node in backup.nodes for address in node.addresses), *also]))
+    with ThreadPoolExecutor(_THREADS) as pool:
+        answers = list(pool.map(may_have_survived, addresses))
+    return [address for address, survived in zip(addresses, answers, strict=True) if survived]
+
+
+def _certificate_at(port: str) -> bytes | None:
+    try:
+        with (
+            connect(host_and_port(port), ANSWER_S) as plain,
+            caller_context().wrap_socket(plain) as connection,
+        ):
+            return connection.getpeercert(binary_form=True)
+    except (OSError, ValueError):
+        return None
+
+
+def _accepts_connections(port: str) -> bool:
+    try:
+        connect(host_and_port(port), ANSWER_S).close()
+    except (OSError, ValueError):
+        return False
+    return True

@@ -18,7 +18,7 @@ from tests.lab.ring.mutants import Change, Mutant
 from tests.lab.ring.simulator.options import SECOND
 from tests.lab.ring.tools.mutant_rates import print_rates
 from vsync.cluster.keystore.contents import KeyStore
-from vsync.cluster.management.autopilot import conflicts, non_voters, rules, seeker, votes
+from vsync.cluster.management.autopilot import non_voters, rules, seeker, votes
 from vsync.cluster.management.autopilot.duties import Duties
 from vsync.cluster.management.autopilot.rules import Absences
 from vsync.cluster.management.autopilot.seeker import Seeker
@@ -210,18 +210,18 @@ MUTANTS = (
     PlannedMutant("a node with a quorum ignores the verdict", "AUTO-OUT", _ending("removed_hosts_return_unseen"),
         (Seeker.review, "if self.is_dismissed or", "if False or")),
     PlannedMutant("an older node list stops a node", "AUTO-STOP", _ending("override_beside_the_majority"),
-        (conflicts.is_newer, " or theirs.version <= ours.version", "")),
+        (seeker.is_newer, " or theirs.version <= ours.version", "")),
     PlannedMutant("a node list of another branch stops a node", "AUTO-STOP",
         _ending("both_sides_remove_each_other"),
-        (conflicts.is_newer, "return not any(", "return True or not any(")),
+        (seeker.is_newer, "return not any(", "return True or not any(")),
     PlannedMutant("the node list of another cluster stops a node", "AUTO-STOP",
         _ending("second_cluster", expect=1),
-        (conflicts.is_newer, " or seed.cluster != stored.store.cluster", "")),
+        (seeker.is_newer, " or seed.cluster != stored.store.cluster", "")),
     PlannedMutant("another cluster among the seeds is not reported", "AUTO-ALARM", _ending("second_cluster"),
-        (conflicts.conflict, 'return "other_cluster"', "return None")),
+        (seeker.conflict, 'return "other_cluster"', "return None")),
     PlannedMutant("a verdict that may not stop a node is not reported", "AUTO-ALARM",
         _ending("override_beside_the_majority"),
-        (conflicts.conflict, "seed.verdict is not Verdict.LISTED or ", "")),
+        (seeker.conflict, "seed.verdict is not Verdict.LISTED or ", "")),
     PlannedMutant("the other side is not told of a conflict", "AUTO-ALARM", _ending("second_cluster"),
         (Seeker.question, "if kind else", "if False else")),
     PlannedMutant("a clone of the only node moves although its seeds name another host", "AUTO-MOVE",

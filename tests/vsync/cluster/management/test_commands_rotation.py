@@ -11,8 +11,8 @@ import pytest
 from tests.vsync.key_stores import FULL, KEY, managed_list, standing
 from vsync.cluster.keystore.contents import KeyStore
 from vsync.cluster.management import own_node
+from vsync.cluster.management.commands import Rotation
 from vsync.cluster.management.own_node import Standing
-from vsync.cluster.management.rotation import Rotation
 from vsync.errors import RequestFailed
 from vsync.transport.key_change import Keys, obstacle
 

@@ -6,7 +6,7 @@ import pytest
 
 from tests.vsync.cluster.management.autopilot.cluster import Cluster
 from vsync.cluster.management.changes import Draft
-from vsync.cluster.management.follower import Follower
+from vsync.cluster.management.manager import Follower
 from vsync.ipc.reply import run_blocking
 from vsync.quorum.node_changes import Change
 
