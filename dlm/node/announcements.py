@@ -6,10 +6,8 @@ from collections.abc import Sequence
 
 from dlm.node.node import LockNode
 from dlm.table.copies.forecast import Forecast
-from dlm.table.copies.lease import ASIDE
-from dlm.table.copies.remote_holders import report
-from dlm.table.copies.saved_goodbyes import GOODBYE_ASIDE, GoodbyeReport
-from dlm.table.copies.saved_table import SAVED_ASIDE
+from dlm.table.copies.lease import ASIDE, report
+from dlm.table.copies.saved_table import GOODBYE_ASIDE, SAVED_ASIDE, GoodbyeReport
 from dlm.table.copies.surviving_state import NOTHING, StateSummary, summary_if_installed
 from dlm.table.messages import TAG
 from vsync.types.views import NO_RING, View

@@ -13,7 +13,7 @@ from dlm.node.node import LockNode
 from dlm.node.transitions import Transitions
 from dlm.table.copies.backlog import Delivered, HeldBack, Installed
 from dlm.table.copies.forecast import Forecast
-from dlm.table.copies.remote_holders import wait_for_remote
+from dlm.table.copies.lease import wait_for_remote
 from dlm.table.copies.surviving_state import decide_view, summaries_of
 from dlm.table.messages import Message, is_forced_release, released_space
 from vsync.types.views import NO_RING, Member, View

@@ -19,7 +19,7 @@ from dlm.table import bodies, turn_budget
 from dlm.table.copies.backlog import Delivered, Installed
 from dlm.table.copies.catch_up import MissedMessages
 from dlm.table.copies.forecast import Forecast
-from dlm.table.copies.saved_goodbyes import goodbyes_in
+from dlm.table.copies.saved_table import goodbyes_in
 from dlm.table.copies.state_transfer import Donor
 from dlm.table.copies.stored_facts import load_names, load_spaces
 from dlm.table.copies.surviving_state import (

@@ -9,8 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from dlm.node.failures.node_fencing import STARTUP_US
-from dlm.table.copies.saved_goodbyes import Wait, reported_wait
-from dlm.table.copies.saved_table import saved_summaries
+from dlm.table.copies.saved_table import Wait, reported_wait, saved_summaries
 from dlm.table.copies.schedule import Stage
 from dlm.table.copies.surviving_state import decide_view
 from dlm.table.copies.table_copy import Replica

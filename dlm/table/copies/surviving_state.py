@@ -15,8 +15,7 @@ from functools import lru_cache
 import msgpack
 
 from dlm.table.copies.provisional import may_yield, newest_table_view
-from dlm.table.copies.saved_goodbyes import goodbyes_in
-from dlm.table.copies.saved_table import newest_saved
+from dlm.table.copies.saved_table import goodbyes_in, newest_saved
 from dlm.table.copies.stored_facts import FACTS_ASIDE
 from dlm.table.grants.permits import restore_anchors
 from dlm.table.lockspace_options import PLAIN, Options

@@ -1,4 +1,4 @@
-"""What all requests of an owner wait for, kept between events. ``dlm.table.deadlocks.check`` fills it in.
+"""What all requests of an owner wait for, kept between events. ``dlm.table.deadlocks.breaking`` fills it in.
 
 Thousands of requests of one owner mostly wait for the same few owners. Summaries are local, and no result depends
 on which owners have one.

@@ -28,7 +28,7 @@ class Placement(IntEnum):
 _PLACEMENTS = tuple(Placement)  # by number, which is faster than a call of the class
 PRIVATE, SHARED, HANDOVER = _PLACEMENTS  # Python 3.11 is slow to look up a member of an enum
 
-#: A thin name (``dlm.table.names.thin``): the first fencing token of its block, the size of the block, how many
+#: A thin name (``dlm.table.names.packing``): the first fencing token of its block, the size of the block, how many
 #: tokens were taken, and the arguments of ``Lock`` if it has a lock.
 Thin = tuple[int, int, int, tuple[Key, int, int, None, int, str, int, int, int] | None]
 

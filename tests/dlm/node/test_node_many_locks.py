@@ -15,7 +15,7 @@ from dlm.node.jobs import WINDOW
 from dlm.node.locks.handles import Handles
 from dlm.node.locks.unused_names import GIVE_BACK_AFTER_US
 from dlm.protocol.modes import EX, NL
-from dlm.table.names.sorted_keys import SortedKeys
+from dlm.table.state import SortedKeys
 from tests.dlm.bus import CLIENT
 from tests.dlm.crowded import Crowded, all_lost, eviction, forced_release, release, session_end
 
@@ -125,7 +125,7 @@ def test_a_table_that_is_replaced_goes_without_the_garbage_collector() -> None:
 
 
 def test_sorted_keys_are_a_sorted_set_and_a_walk_shows_one_moment(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("dlm.table.names.sorted_keys.RUN", 4)
+    monkeypatch.setattr("dlm.table.state.RUN", 4)
     rng, keys, model, walks = random.Random(1), SortedKeys(), set(), []
     for step in range(3000):
         key, prefix, after = (bytes(rng.choices(b"\0a\xff", k=rng.randint(*n))) for n in [(1, 4), (0, 2), (0, 3)])

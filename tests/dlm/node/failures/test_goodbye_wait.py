@@ -5,7 +5,7 @@ import pytest
 import dlm
 from dlm.node.failures.goodbye_wait import KEEP_TIMES, GoodbyeWait
 from dlm.node.restarts.saving import Saving
-from dlm.table.copies import saved_goodbyes
+from dlm.table.copies import saved_table
 from dlm.table.failures import Failures
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
 from tests.lab.locks.programs.beliefs import would_be_valid
@@ -116,7 +116,7 @@ def test_a_node_that_returns_without_a_goodbye_needs_recovery_without_the_wait()
     assert told.ended()
 
 
-@fails_with(reverted(saved_goodbyes.goodbyes_in, "report.goodbye == wait.ring", "report.goodbye != NO_RING"))
+@fails_with(reverted(saved_table.goodbyes_in, "report.goodbye == wait.ring", "report.goodbye != NO_RING"))
 def test_a_goodbye_does_not_count_for_a_later_membership():
     """The node has started, has held the lock again, and has crashed. Then it gets its earlier goodbye back."""
     stage, *_ = with_recovery()

@@ -10,7 +10,7 @@ from click.testing import CliRunner
 from dlm.node.operators.restart_size import SAVE_AND_LOAD
 from dlm.protocol import restart_limits
 from dlm.protocol.modes import PR
-from dlm.table.names.sorted_keys import SortedKeys
+from dlm.table.state import SortedKeys
 from tests.dlm.bus import Bus
 from tests.dlm.caching import done, idle
 from vsync.monitoring.health import services

@@ -218,8 +218,8 @@ def always(*_: Any) -> Any:
 @pytest.mark.parametrize(("few", "near"), [(0, 32), (2, 3)])
 def test_victims_and_cycles_are_those_of_the_full_search(few: int, near: int, monkeypatch: Any) -> None:
     """Older releases make the full search after every event, and they may be members of the same cluster."""
-    monkeypatch.setattr("dlm.table.deadlocks.check.FEW", few)
-    monkeypatch.setattr("dlm.table.deadlocks.check.NEAR", near)
+    monkeypatch.setattr("dlm.table.deadlocks.breaking.FEW", few)
+    monkeypatch.setattr("dlm.table.deadlocks.breaking.NEAR", near)
     refused = 0
     for seed in range(1000 * few, 1000 * few + 60):
         found = history(seed)

@@ -29,7 +29,7 @@ def small(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sharded, "SPACING", 2)
     monkeypatch.setattr("dlm.table.names.packing.MAX_UNPACKED", PLAIN)
     monkeypatch.setattr("dlm.table.constants.VACANT_KEPT", PLAIN)
-    monkeypatch.setattr("dlm.table.names.sorted_keys.RUN", PLAIN)
+    monkeypatch.setattr("dlm.table.state.RUN", PLAIN)
     in_table = "table.state", "table.deadlocks.waits", "table.failures"
     for module in *in_table, "node.locks.handles", "node.locks.orphans":
         monkeypatch.setattr(f"dlm.{module}.MAX_PLAIN", PLAIN)

@@ -51,7 +51,7 @@ TINY: dict[str, tuple[Value, ...]] = {
     "dlm.table.names.sharded.MAX_PLAIN": (1, 8),
     "dlm.table.names.sharded.SHARD": (1, 4),
     "dlm.table.names.sharded.SPACING": (1, 2),
-    "dlm.table.names.sorted_keys.RUN": (4, 8),
+    "dlm.table.state.RUN": (4, 8),
     "dlm.protocol.idle_page.SLOTS": (2, 4),
     # the same at all members
     "dlm.table.constants.VACANT_KEPT": (1, 2),
@@ -63,8 +63,8 @@ TINY: dict[str, tuple[Value, ...]] = {
     "dlm.table.constants.MARK_EVERY": (4, 16),
     "dlm.table.checksum.NAMES": (1, 3),
     "dlm.table.names.history.BATCH": (1, 3),
-    "dlm.table.deadlocks.check.FEW": (1,),
-    "dlm.table.deadlocks.check.NEAR": (1, 2),
+    "dlm.table.deadlocks.breaking.FEW": (1,),
+    "dlm.table.deadlocks.breaking.NEAR": (1, 2),
     "dlm.table.deadlocks.waits.MANY": (1,),
     # transfers
     "dlm.table.copies.catch_up.PIECE": (40, 200),

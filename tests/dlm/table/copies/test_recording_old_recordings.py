@@ -3,7 +3,7 @@
 import pytest
 
 from dlm.table import constants
-from dlm.table.copies.old_recordings import ReplayedTable
+from dlm.table.copies.recording import ReplayedTable
 from dlm.table.members import Membership
 from dlm.table.messages import Kind, Message
 from dlm.table.snapshot import Damage

@@ -4,8 +4,8 @@ import random
 
 import pytest
 
-from dlm.table.names import sorted_keys
-from dlm.table.names.sorted_keys import RUN, SortedKeys
+from dlm.table import state
+from dlm.table.state import RUN, SortedKeys
 from tests.mutation import fails_with, reverted
 
 
@@ -13,7 +13,7 @@ from tests.mutation import fails_with, reverted
     reverted(SortedKeys.page, "in self._new", "in ()"), reverted(SortedKeys.walk, "sorted(self._new)", "()")
 )
 def test_reads_show_all_keys_of_their_moment(monkeypatch):
-    monkeypatch.setattr(sorted_keys, "RUN", 8)
+    monkeypatch.setattr(state, "RUN", 8)
     rng, keys, model, walks = random.Random(1), SortedKeys(), set(), []
     for _ in range(5000):
         key = b"%d" % rng.randrange(rng.choice([5, 100]))
@@ -32,8 +32,8 @@ def test_reads_show_all_keys_of_their_moment(monkeypatch):
 @pytest.fixture
 def inserted(monkeypatch):
     """The keys that have entered a run."""
-    found, insort = [], sorted_keys.insort
-    monkeypatch.setattr(sorted_keys, "insort", lambda run, key: (found.append(key), insort(run, key)))
+    found, insort = [], state.insort
+    monkeypatch.setattr(state, "insort", lambda run, key: (found.append(key), insort(run, key)))
     return found
 
 

@@ -5,7 +5,7 @@ import pytest
 import dlm
 from dlm.table.copies import provisional
 from dlm.table.copies.lease import Lease
-from dlm.table.copies.provisional_table import ProvisionalTable
+from dlm.table.copies.table_copy import ProvisionalTable
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
 from tests.lab.ring.mutants import FIRST
 from tests.lab.ring.simulator.former_release import FormerCore
