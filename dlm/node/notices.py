@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 
-from dlm.node.facts.access import doubt_text
+from dlm.node.facts import doubt_text
 from dlm.node.locks.losses import LOST, RecentLosses
-from dlm.node.lockspaces.owners import other_owners, without_room
+from dlm.node.lockspaces.access import other_owners, without_room
 from dlm.node.operators.restart_size import full_restart_warnings, restart_warnings
 from dlm.table.copies.lease import leases_of
 from dlm.table.lockspace_options import ANSWERS, Options

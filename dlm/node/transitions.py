@@ -7,19 +7,19 @@ table. In any other view it freezes, so that no client gets a reply.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from itertools import chain
 
-from dlm.node.facts.access import ACCEPT, doubt_text
+from dlm.node.facts import ACCEPT, doubt_text
 from dlm.node.node import LockNode
-from dlm.node.restarts.origin import origin_of
 from dlm.protocol.modes import NL
 from dlm.table import bodies, turn_budget
 from dlm.table.copies.backlog import Delivered, Installed
 from dlm.table.copies.catch_up import MissedMessages
 from dlm.table.copies.forecast import Forecast
-from dlm.table.copies.saved_table import goodbyes_in
+from dlm.table.copies.provisional import newest_table_view
+from dlm.table.copies.saved_table import goodbyes_in, saved_summaries
 from dlm.table.copies.state_transfer import Donor
 from dlm.table.copies.stored_facts import load_names, load_spaces
 from dlm.table.copies.surviving_state import (
@@ -33,6 +33,8 @@ from dlm.table.copies.surviving_state import (
 from dlm.table.copies.table_copy import State
 from dlm.table.messages import Message, keys_of
 from dlm.table.table import Table
+from vsync.quorum.policy import newest_primary
+from vsync.types.status.locks import TableOrigin
 from vsync.types.views import NO_RING, View
 
 TRANSFERS = 3  #: corrupt transfers in a row after which this node stops asking for another view
@@ -257,3 +259,45 @@ class Transitions:
             node.saving.frozen()
             node.lockspaces.frozen()
             node.replica.backlog.start(node.operations.freeze())
+
+
+# -- origin ----------------------------------------------------------------------------------------------------
+# Says where the lock table of a new membership comes from, for the status and the log.
+
+
+def origin_of(view: View, decision: ViewDecision, name: Callable[[int], str], own_problem: str) -> TableOrigin:
+    """Describe the table of this primary view. ``own_problem`` says why this node's file was of no use."""
+    if decision.full:
+        return _origin("running", f"received from {_names(decision.full, name)}")
+    if decision.restored:
+        view_id = saved_summaries(view)[min(decision.restored)].ring
+        return _origin(
+            "saved", f"continued from the copy that {_names(decision.restored, name)} saved in view {view_id}"
+        )
+    facts = f" but for the facts that {name(decision.facts.source)} had stored" if decision.facts.source else ""
+    if newest_primary(view.entries.values()) == NO_RING:
+        return _origin("new", f"started empty{facts}, because no node remembers an earlier primary view")
+    if decision.facts.waits:
+        return _origin("too_few_copies", "is lost, and too few members have a copy of its facts to begin another")
+    code, why = _why_empty(view, name)
+    return _origin(code, f"started empty{facts}, because {why}" + (f"; {own_problem}" if own_problem else ""))
+
+
+def _why_empty(view: View, name: Callable[[int], str]) -> tuple[str, str]:
+    saved, newest = saved_summaries(view), newest_table_view(view)
+    if not saved:
+        return "not_saved", "no member had the table or a saved copy of it"
+    if all(each.ring != newest for each in saved.values()):
+        return "outdated", f"the copy that {_names(frozenset(saved), name)} saved is older than view {newest}"
+    return (
+        "no_proof",
+        "absent nodes may have had a newer one, as this view does not rest on a majority of the votes",
+    )
+
+
+def _names(nodes: frozenset[int], name: Callable[[int], str]) -> str:
+    return ", ".join(map(name, sorted(nodes)))
+
+
+def _origin(code: str, text: str) -> TableOrigin:
+    return {"code": code, "text": text}

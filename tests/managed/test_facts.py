@@ -10,7 +10,7 @@ from dataclasses import replace
 import pytest
 
 import dlm
-from dlm.node.facts.access import QUOTAS
+from dlm.node.facts import QUOTAS
 from dlm.table.grants.pins import Purpose
 from tests.managed.hosts import Hosts
 from vsync.cluster.keystore.backup import read_backup

@@ -27,7 +27,7 @@ OTHERS = {
     "dlm.protocol.keep_secrets:SECRET_BYTES": (16, "any node must recognize the secret that resumes a kept lock"),
     "dlm.protocol.modes:PARTY": (0x100000, LOCK_FIELD),
     "dlm.protocol.modes:PERMIT": (0x80000, LOCK_FIELD),
-    "dlm.node.announcements:RULES_ASIDE": (0x801, TOKEN_KEY),
+    "dlm.node.service:RULES_ASIDE": (0x801, TOKEN_KEY),
     "dlm.protocol.passage:ARRIVAL.format": (">I?", BARRIER),
     "dlm.protocol.passage:GATE": (b"/barrier", "the parties of all releases meet at this name"),
     "dlm.protocol.passage:LAST_GENERATION": ((1 << 64) - 1, BARRIER),

@@ -6,7 +6,7 @@ import re
 from pathlib import Path
 from pkgutil import resolve_name
 
-from dlm.node.facts.access import QUOTAS
+from dlm.node.facts import QUOTAS
 from dlm.node.locks.handles import LOCKS_PER_NAME
 from dlm.table.constants import MAX_PER_USER, MAX_SPACES
 from dlm.table.grants.pins import Purpose

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from dlm.node.requests import plain_requests, verbs
-from dlm.node.requests.known_arguments import DLM
+from dlm.node.requests.verbs import DLM
 from dlm.protocol.modes import EX, NL
 from tests.live.cores import Cores
 from vsync.cluster.management import commands

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from dlm.node.facts import access
+from dlm.node import facts as access
 from dlm.node.locks.confirmations import UNCONFIRMED, Confirmations
 from dlm.node.locks.handles import Sessions
 from dlm.node.locks.orphan_permissions import administers

@@ -8,13 +8,13 @@ the change, and a quorum has stored it. A refusal promises nothing, so it does n
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Callable, Iterator, Mapping
+from collections import Counter, deque
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-from dlm.node.facts.access import ACCEPT, doubt_text
+from dlm.node.facts import ACCEPT, doubt_text
 from dlm.node.jobs import PacedJobs
 from dlm.node.locks.cached_locks import CachedLocks
 from dlm.node.locks.deferred_replies import is_changing
@@ -26,12 +26,11 @@ from dlm.node.locks.orphan_permissions import administers
 from dlm.node.locks.parked_locks import ParkedLocks
 from dlm.node.locks.replies import Replies
 from dlm.node.locks.taken_locks import TakenLocks
-from dlm.node.lockspaces.owners import creation
 from dlm.node.lockspaces.refusals import refusal, refuse
-from dlm.node.lockspaces.revocation import Revocation
 from dlm.node.stop_phase import Stop
 from dlm.protocol import arguments
-from dlm.table import bodies
+from dlm.protocol.modes import FORCEUNLOCK, IVVALBLK, NONE
+from dlm.table import bodies, constants
 from dlm.table.copies.schedule import Stage
 from dlm.table.copies.stored_facts import FACTS_ASIDE
 from dlm.table.copies.table_copy import Replica
@@ -44,11 +43,13 @@ from dlm.table.effects import (
     TicketsInTheWay,
 )
 from dlm.table.lockspace_messages import KEPT, TICKETS, VOID
-from dlm.table.lockspace_options import PLAIN, Changes, Configured, Options
-from dlm.table.lockspaces import CREATE, DEFAULT, EXCLUSIVE, FORCE_OTHERS, OPEN, Space
+from dlm.table.lockspace_options import PLAIN, Changes, Configured, Options, Ownership
+from dlm.table.lockspaces import CREATE, DEFAULT, EXCLUSIVE, FORCE_OTHERS, OPEN, Space, Spaces
 from dlm.table.messages import Kind
 from dlm.table.turn_budget import ITEM_COST
+from vsync.helpers.text import as_word, shell_words
 from vsync.store.copies import all_store
+from vsync.types.status.problem import Problem
 from vsync.types.views import RingId, View
 
 Made = tuple[int, int, Options]  #: permissions, value limit, options
@@ -455,3 +456,159 @@ class LockspaceAccess:
 def _waits_for(code: str, pending: Pending, now: int) -> bool:
     """True if a request is repeated until the kept locks, or the tickets, that are in its way have gone."""
     return pending.kind is Kind.SPACE_RELEASE or (code == TICKETS and now < pending.until)
+
+
+# -- revocation ------------------------------------------------------------------------------------------------
+# Takes locks from this node's clients when their lockspace is released, or they lose access to it.
+
+
+class Revocation:
+    """Notifies the holders in a lockspace, breaks their locks, and refuses the requests that wait there."""
+
+    def __init__(
+        self,
+        replica: Replica,
+        sessions: Sessions,
+        replies: Replies,
+        operations: Operations,
+        cached: CachedLocks,
+        taken: TakenLocks,
+    ) -> None:
+        self._replica = replica
+        self._sessions = sessions
+        self._replies = replies
+        self._operations = operations
+        self._cached = cached
+        self._taken = taken
+        self._given_up: dict[str, set[int]] = {}  #: by lockspace: sessions that were told ahead of the table
+
+    def break_kept(self, prefix: bytes) -> Iterator[int]:
+        """A job: break the kept locks that this node's clients have in a lockspace."""
+        for number, session in sorted(self._sessions.items()):
+            for h in list(session.kept):
+                yield ITEM_COST
+                handle = self._sessions.find(number, h)
+                held = handle is not None and handle.mode != NONE and not handle.ending
+                if handle and held and handle.key.startswith(prefix) and (number, h) not in self._taken.unreleased:
+                    self._taken.begin(handle, "released")
+
+    def give_up(self, name: str) -> None:
+        """A forced release waits in the backlog. Holders hear of it now, as other nodes may grant their names."""
+        self._cached.forbid_uses(Space(name).prefix)
+        users = [number for number, each in self._sessions.items() if name in each.spaces and each.handles]
+        if users:
+            self._given_up.setdefault(name, set()).update(users)
+        self._tell_holders(name, users)
+
+    def _tell_holders(self, name: str, others: Iterable[int] = ()) -> None:
+        """Take all locks in a lockspace from this node's clients. ``others``: sessions that hear of it anyway."""
+        prefix = Space(name).prefix
+        holders = self._taken.holders(prefix)
+        for session in sorted({*holders, *others}):
+            self._replica.host.push(session, "dlm", "space_lost", {"space": name, "reason": "released"})
+            if session in holders:
+                self._taken.give_notice(session, prefix, holders[session])
+
+    def end_given_up(self) -> None:
+        """End the locks that were given up in vain, because the table has refused the forced release."""
+        while self._given_up:
+            name, numbers = self._given_up.popitem()
+            self._replica.backlog.start(self._break_all(Space(name).prefix, numbers))
+
+    def _break_all(self, prefix: bytes, sessions: set[int]) -> Iterator[int]:
+        """A job: cancel requests and break locks. A release would not do: a holder may not have read the push."""
+        yield from self._cached.of_lockspace(prefix)
+        for number in sorted(sessions & self._sessions.keys()):
+            handles = self._sessions[number].handles
+            for h in handles.numbers():
+                yield ITEM_COST
+                handle = handles.peek(h) or handles.get(h)
+                if handle is None or handle.ending or not handle.key.startswith(prefix):
+                    continue
+                if handle.mode == NONE:
+                    self._operations.end_request(handle, "canceled")
+                elif (number, h) not in self._taken.unreleased:
+                    self._taken.begin(handle, "released")
+
+    def ended(self, name: str) -> None:
+        """The lockspace is no more: its locks are lost, and waiting requests are refused."""
+        space = Space(name)
+        self._given_up.pop(name, None)
+        self._cached.gone(space.prefix)
+        backlog, sessions = self._replica.backlog, self._sessions
+        self._tell_holders(name)
+        if space.prefix in sessions.orphans.by_space:  # one that is on its way would stay in a new lockspace
+            for which in self._replica.outbox.lock_requests(space.prefix):
+                self._operations.drop_orphan(*which)
+        self._operations.closings.lose_packed(space.prefix, "released")
+        backlog.start(self.drop_all(sessions.busy(), "no_space", name))
+        for session in sessions.values():
+            session.spaces.pop(name, None)
+
+    def drop_all(self, handles: Iterable[Handle], code: str, name: str) -> Iterator[int]:
+        """A job: ``_drop`` those of these handles that are in the lockspace."""
+        prefix = Space(name).prefix
+        for handle in handles:
+            if handle.key.startswith(prefix):
+                self._drop(handle, code, name)
+                yield ITEM_COST
+            yield 1
+
+    def _drop(self, handle: Handle, code: str, name: str) -> None:
+        """The lock's name is gone. What this node has still on its way for it must not bring it back."""
+        replica = self._replica
+        if handle.multilock is not None:
+            handle.multilock.dissolve()
+        if handle.mode == NONE and handle.request is not None:
+            refuse(self._replica, handle.session, handle.request.rid, code, name)
+            handle.request = None
+        self._replies.lose(handle, "released")
+        if handle.key in replica.outbox.under_way:
+            flags = FORCEUNLOCK | IVVALBLK
+            replica.send(Kind.UNLOCK, (handle.key, handle.session, handle.h, 0, flags, None), (handle.key,))
+            if handle.session in self._sessions:  # a new handle with its number would take the outcomes for its own
+                self._sessions[handle.session].dropped[handle.h] = handle.key
+
+
+# -- owners ----------------------------------------------------------------------------------------------------
+# Lockspaces that have an owner in the configuration, so that they do not belong to whoever names them first.
+#
+# A node creates them with an ordinary ordered message whenever its table lacks one. The file decides only what the
+# node sends, never what it does with a message. So all tables stay equal when files differ: the first message wins.
+
+
+def creation(configured: Configured, name: str, answer: str) -> tuple[Any, ...] | None:
+    """Return the end of the message that creates a lockspace as the file says; ``None`` if that names no owner."""
+    owner = configured.owners.get(name)
+    return None if owner is None else (CREATE, *owner, configured.options(name, answer))
+
+
+def other_owners(configured: Configured, spaces: Spaces) -> Iterator[Problem]:
+    """What this node's file says about owners, and is not in force."""
+    for name, file in sorted(configured.owners.items()):
+        space = spaces.get(name)
+        if space and (force := Ownership(space.uid, space.gid, space.permissions, space.value_limit)) != file:
+            yield Problem(
+                "lockspace_owner_differs",
+                f"lockspace {as_word(name)} has {force}, but this node's configuration says {file}",
+                f"make all configuration files agree, then recreate it: dlm space release {shell_words(name)}",
+            )
+
+
+def without_room(configured: Configured, spaces: Spaces) -> Iterator[Problem]:
+    """Name the first lockspace of this node's file that a limit keeps out of the table."""
+    missing = {name: file.uid for name, file in configured.owners.items() if spaces.get(name) is None}
+    owned = Counter(space.uid for space in spaces) if missing else Counter()
+    for name, uid in sorted(missing.items()):
+        if len(spaces.by_name) >= constants.MAX_SPACES:
+            why = f"the cluster has {constants.MAX_SPACES}"
+        elif uid and owned[uid] >= constants.MAX_PER_USER:
+            why = f"user {uid} has {constants.MAX_PER_USER}"
+        else:
+            continue
+        yield Problem(
+            "lockspace_without_room",
+            f"configured lockspace {as_word(name)} was not created because {why} lockspaces already",
+            "correct the configuration files, or make room with dlm space release",
+        )
+        return

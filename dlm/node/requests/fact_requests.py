@@ -6,7 +6,7 @@ the name had to become shared first, the view has changed, or the disks are stal
 
 from __future__ import annotations
 
-from dlm.node.facts import access
+from dlm.node import facts as access
 from dlm.node.locks.lock_shares import lock_size
 from dlm.node.locks.orphan_permissions import administers
 from dlm.node.node import LockNode

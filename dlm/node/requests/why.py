@@ -14,9 +14,8 @@ from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import Any, cast
 
-from dlm.node.inspection.questions import BATCH
+from dlm.node.inspection.questions import BATCH, Question
 from dlm.node.inspection.recipes import holders_of, recipe_at
-from dlm.node.inspection.turns import Question
 from dlm.node.locks.handles import Session
 from dlm.node.locks.lockspace_visibility import hidden_wait, may_see
 from dlm.node.node import LockNode

@@ -160,7 +160,7 @@ def test_the_finding_names_the_node_and_the_user(bus):
 def test_released_names_are_not_kept_near_the_limit(monkeypatch, is_short_first):
     """They take more memory than held ones, which are packed. So the end of a leaker could kill the daemon."""
     bus = Users()
-    monkeypatch.setattr("dlm.node.locks.unused_names.UNUSED_KEPT", 50 * len(bus[1].service.table.members))
+    monkeypatch.setattr("dlm.node.locks.private_names.UNUSED_KEPT", 50 * len(bus[1].service.table.members))
     assert bus.take(ANN, 100) == 100
     bus.measure(70 if is_short_first else 0)
     bus.leave(ANN)

@@ -13,7 +13,7 @@ import pytest
 
 from dlm.node.jobs import WINDOW
 from dlm.node.locks.handles import Handles
-from dlm.node.locks.unused_names import GIVE_BACK_AFTER_US
+from dlm.node.locks.private_names import GIVE_BACK_AFTER_US
 from dlm.protocol.modes import EX, NL
 from dlm.table.state import SortedKeys
 from tests.dlm.bus import CLIENT
@@ -86,7 +86,7 @@ def test_unused_names_are_few_and_not_copied_in_each_turn(monkeypatch: pytest.Mo
         def __iter__(self) -> Iterator[bytes]:
             return (looks.append(key) or key for key in super().__iter__())
 
-    monkeypatch.setattr("dlm.node.locks.unused_names.UNUSED_KEPT", 1000)
+    monkeypatch.setattr("dlm.node.locks.private_names.UNUSED_KEPT", 1000)
     bus = Crowded(2000)
     bus[1].service.private.unused.since = Watched()
     session_end(bus)

@@ -190,9 +190,9 @@ def test_unused_names_have_no_deadline_while_a_large_give_back_is_in_flight(
         _, h = bus.lock(1, name)
         bus.run()
         bus.call(1, "unlock", h=h)
-    monkeypatch.setattr("dlm.node.locks.unused_names.UNUSED_KEPT", len(service.table.members))
+    monkeypatch.setattr("dlm.node.locks.private_names.UNUSED_KEPT", len(service.table.members))
     for constant in ("GIVE_BACK_BATCH", "LARGE"):
-        monkeypatch.setattr(f"dlm.node.locks.unused_names.{constant}", 1)
+        monkeypatch.setattr(f"dlm.node.locks.private_names.{constant}", 1)
     service.fire(bus.now)  # it gives back "a", and still has too many names
     assert service.next_deadline() is None
     bus.lock(2, b"c")

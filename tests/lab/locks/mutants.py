@@ -26,7 +26,7 @@ from dlm.client.session.core import states
 from dlm.client.session.core.kept import Kept
 from dlm.client.session.core.lock_cache import CachedLocks
 from dlm.client.session.keeping.keeper import Keeper
-from dlm.node import announcements
+from dlm.node import service
 from dlm.node.departure import Departure
 from dlm.node.failures.node_fencing import Fencing
 from dlm.node.locks import deferred_replies
@@ -223,7 +223,7 @@ MUTANTS = (
     if ("""), stress=AWAY),
     _mutant("what a view has dropped is not sent again", "K6", (Outbox.rewind, FIRST, "return"), stress=AWAY),
     _mutant("the state after an attempt is not announced", "K7",
-        (announcements.state_summary, "in attempts", "in ()"), stress=RESTARTS),
+        (service.state_summary, "in attempts", "in ()"), stress=RESTARTS),
     _mutant("a state that has been overtaken goes on", "K8, C5",
         (surviving_state.decide_view, " and best_ring >= last", ""),
         stress=RESTARTS, plugins=holding),

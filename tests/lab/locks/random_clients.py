@@ -11,8 +11,7 @@ from random import Random
 from typing import Any
 
 from dlm.node.locks.cached_locks import CACHED_FOR_US
-from dlm.node.locks.private_names import YIELD_AFTER_US
-from dlm.node.locks.unused_names import GIVE_BACK_AFTER_US
+from dlm.node.locks.private_names import GIVE_BACK_AFTER_US, YIELD_AFTER_US
 from dlm.protocol.modes import EX, MODES, NL, PR, PW, QUECVT_FROM
 from dlm.table.lockspace_options import PLAIN, Options
 from tests.lab.locks.client_requests import ClientRequests

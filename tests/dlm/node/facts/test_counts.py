@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from dlm.node.facts import access
+from dlm.node import facts
 from dlm.protocol.modes import EX, NL
 from dlm.table.table import Table
 from tests.dlm.disks import COUNTER, DiskStage
@@ -61,7 +61,7 @@ def test_the_private_name_of_an_open_counter_of_the_last_release_is_not_begun_ag
 
 
 def test_all_members_agree_on_the_quota_while_they_remove_a_released_lockspace(monkeypatch):
-    monkeypatch.setattr(access, "NO_QUOTA", 1)
+    monkeypatch.setattr(facts, "NO_QUOTA", 1)
     stage = DiskStage()
     client = Raw(stage, 1)
     client.call("space_create", space="s")

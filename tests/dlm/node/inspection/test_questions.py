@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from dlm.node.inspection import questions, turns
+from dlm.node.inspection import questions
 from dlm.node.locks.handles import LOCKS_PER_NAME
 from dlm.node.service import MAX_PROGRAM
 from dlm.protocol.arguments import MAX_NAME, MAX_VALUE_LIMIT
@@ -136,7 +136,7 @@ def test_a_full_send_queue_only_delays_the_answer(bus: Bus) -> None:
 
 def test_many_questions_take_turns_and_end_with_their_session(bus: Bus) -> None:
     asked = [bus.call(2, "show", name=b"R") for _ in range(30)]
-    assert bus.kinds(2) == [Kind.QUESTION] * turns.AT_ONCE
+    assert bus.kinds(2) == [Kind.QUESTION] * questions.AT_ONCE
     assert all(answer(bus, rid)["holders"] for rid in asked)
     asked = [bus.call(2, "show", name=b"R") for _ in range(30)]
     bus.close(2)

@@ -10,7 +10,7 @@ import pytest
 from dlm.node import service
 from dlm.node.inspection import questions
 from dlm.node.locks.private_names import YIELD_AFTER_US
-from dlm.node.requests import longest_waits
+from dlm.node.requests import inspection_requests
 from dlm.protocol.modes import EX, PR
 from dlm.table.messages import Kind, decode, encode
 from tests.dlm.asking import answer, ask
@@ -50,8 +50,8 @@ def names(rows):
 
 @pytest.mark.parametrize("fresh", [False, True])
 def test_every_node_lists_the_longest_wait_first(bus, fresh, monkeypatch):
-    monkeypatch.setattr(longest_waits, "LOOKS", 2)
-    monkeypatch.setattr(longest_waits, "ROWS", 2)
+    monkeypatch.setattr(inspection_requests, "LOOKS", 2)
+    monkeypatch.setattr(inspection_requests, "ROWS", 2)
     three_waits(bus)
     for node in (1, 2, 3):
         found = ask(bus, node, "waits", fresh=fresh)["waits"]
@@ -80,7 +80,7 @@ def test_waits_are_listed_if_another_node_does_not_answer_or_quorum_is_lost(bus,
     monkeypatch.setattr(bus[1].service.questions, "deliver", lambda *_: None)
     began = bus.now
     assert ask(bus, 2, "waits")["total"] == 3
-    assert bus.now - began < 2 * longest_waits.DATING_US
+    assert bus.now - began < 2 * inspection_requests.DATING_US
     bus.view([2])
     assert ask(bus, 2, "waits")["withheld"][0]["for"] == "quorum"
     assert ask(bus, 2, "waits", fresh=True) == "no_quorum"

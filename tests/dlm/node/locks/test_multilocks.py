@@ -10,8 +10,7 @@ import pytest
 from dlm.node.inspection import listing as queries
 from dlm.node.locks.handles import LOCKS_PER_NAME
 from dlm.node.locks.multilocks import MAX_BATCH, weight
-from dlm.node.locks.private_names import YIELD_AFTER_US
-from dlm.node.locks.unused_names import GIVE_BACK_AFTER_US
+from dlm.node.locks.private_names import GIVE_BACK_AFTER_US, YIELD_AFTER_US
 from dlm.protocol.arguments import MAX_NAME
 from dlm.protocol.modes import CR, EX, NL, PR, PW
 from dlm.table.grants.lock import Lock, State

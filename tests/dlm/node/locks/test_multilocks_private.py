@@ -8,8 +8,7 @@ from typing import Any
 import pytest
 
 from dlm.node.locks import private_names
-from dlm.node.locks.private_names import YIELD_AFTER_US
-from dlm.node.locks.unused_names import GIVE_BACK_AFTER_US
+from dlm.node.locks.private_names import GIVE_BACK_AFTER_US, YIELD_AFTER_US
 from dlm.protocol.modes import NL, PR
 from dlm.table import multilock as multi
 from dlm.table.constants import OPERATION_BLOCK

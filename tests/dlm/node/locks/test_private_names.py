@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from dlm.node.locks.private_names import YIELD_AFTER_US
-from dlm.node.locks.unused_names import GIVE_BACK_AFTER_US
+from dlm.node.locks.private_names import GIVE_BACK_AFTER_US, YIELD_AFTER_US
 from dlm.protocol.modes import EX, NL, PR
 from dlm.table.messages import Kind, key_of
 from dlm.table.names.directory import Placement

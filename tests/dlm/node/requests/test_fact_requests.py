@@ -5,7 +5,7 @@ from collections import Counter
 import pytest
 
 import dlm
-from dlm.node.facts import access
+from dlm.node import facts
 from dlm.node.requests import verbs
 from dlm.table.grants import pins
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
@@ -81,7 +81,7 @@ def test_only_the_local_and_remote_clients_of_one_user_share_a_record():
 
 
 def test_a_user_has_a_quota_and_a_reset_frees_it(monkeypatch):
-    monkeypatch.setitem(access.QUOTAS, pins.Purpose.JOB, 1)
+    monkeypatch.setitem(facts.QUOTAS, pins.Purpose.JOB, 1)
     stage = KeepStage()
     assert runs(stage, 1, uid=1000) is True
     assert runs(stage, 2, name="s", uid=1000).code == "too_many"

@@ -15,7 +15,7 @@ from inspect import getsource
 from random import Random
 from types import ModuleType
 
-from dlm.node.facts.access import QUOTAS
+from dlm.node.facts import QUOTAS
 from dlm.table.grants.pins import Purpose
 from vsync.types.limits import Limit
 
@@ -78,12 +78,12 @@ TINY: dict[str, tuple[Value, ...]] = {
     # what is kept
     "dlm.node.locks.cached_locks.MOST": (1, 2),
     "dlm.node.locks.private_names.CROWDED": (0, 2),
-    "dlm.node.locks.unused_names.GIVE_BACK_BATCH": (1, 2),
-    "dlm.node.locks.unused_names.UNUSED_KEPT": (3, 9),
-    "dlm.node.locks.unused_names.LARGE": (1, 2),
-    "dlm.node.locks.unused_names.EARLY_BATCH": (1, 2),
-    "dlm.node.locks.unused_names.EARLY_SPARED": (0, 1),
-    "dlm.node.locks.unused_names.COUNTED": (3,),
+    "dlm.node.locks.private_names.GIVE_BACK_BATCH": (1, 2),
+    "dlm.node.locks.private_names.UNUSED_KEPT": (3, 9),
+    "dlm.node.locks.private_names.LARGE": (1, 2),
+    "dlm.node.locks.private_names.EARLY_BATCH": (1, 2),
+    "dlm.node.locks.private_names.EARLY_SPARED": (0, 1),
+    "dlm.node.locks.private_names.COUNTED": (3,),
     # questions
     "dlm.node.inspection.questions.PAGE_NAMES": (2, 4),
     "dlm.node.inspection.questions.BATCH": (1, 2),
@@ -91,16 +91,16 @@ TINY: dict[str, tuple[Value, ...]] = {
     "dlm.node.inspection.questions.ASKED_BYTES": (4_000,),
     "dlm.node.inspection.questions.STALE_US": (20_000,),
     "dlm.node.inspection.questions.READING_US": (1_000,),
-    "dlm.node.inspection.turns.AT_ONCE": (1,),
-    "dlm.node.inspection.turns.LISTS_AT_ONCE": (1,),
-    "dlm.node.inspection.turns.FULL_SHARES": (1,),
-    "dlm.node.inspection.pace.TURN": (1,),
-    "dlm.node.inspection.pace.CREDIT_US": (0,),
-    "dlm.node.inspection.pace.SLOW_US": (1,),
-    "dlm.node.inspection.pace.LONGEST_REST_US": (10_000,),
+    "dlm.node.inspection.questions.AT_ONCE": (1,),
+    "dlm.node.inspection.questions.LISTS_AT_ONCE": (1,),
+    "dlm.node.inspection.questions.FULL_SHARES": (1,),
+    "dlm.node.inspection.questions.TURN": (1,),
+    "dlm.node.inspection.questions.CREDIT_US": (0,),
+    "dlm.node.inspection.questions.SLOW_US": (1,),
+    "dlm.node.inspection.questions.LONGEST_REST_US": (10_000,),
     "dlm.node.inspection.master_answers.ANSWER_BYTES": (1, 200),
-    "dlm.node.requests.longest_waits.LOOKS": (1, 2),
-    "dlm.node.requests.longest_waits.ROWS": (1,),
+    "dlm.node.requests.inspection_requests.LOOKS": (1, 2),
+    "dlm.node.requests.inspection_requests.ROWS": (1,),
     # overload
     "vsync.core.overload.LEAST": (1, 2, 4),
     "vsync.core.overload.LEAST_WINDOW": (1,),
@@ -112,7 +112,7 @@ TINY: dict[str, tuple[Value, ...]] = {
     "dlm.table.constants.MAX_PER_USER": (1,),
     "vsync.types.limits.LOCKS": (Limit("locks", 4, 6),),
     "vsync.types.limits.LOCK_MEMORY": (Limit("bytes of lock memory", 12_000, 20_000),),
-    "dlm.node.facts.access.QUOTAS": (dict.fromkeys(QUOTAS, 1),),
+    "dlm.node.facts.QUOTAS": (dict.fromkeys(QUOTAS, 1),),
     # holders in a refusal
     "dlm.node.holders.MAX_NAMED": (1,),
     "dlm.node.holders.MAX_SCANNED": (1, 2),
@@ -130,7 +130,7 @@ TINY: dict[str, tuple[Value, ...]] = {
     "vsync.ipc.remote.handshakes.MAX_PENDING": (2, 4),
     "vsync.ipc.remote.handshakes.PRIORITY_STEPS": (1,),
     # a stop of all nodes
-    "dlm.node.restarts.pause.SETTLING": (1 / 12, 1 / 3),
+    "dlm.node.restarts.full_stop.SETTLING": (1 / 12, 1 / 3),
     "dlm.table.copies.saved_table._READ_BYTES": (16, 100),
     # stored facts
     "dlm.table.facts.MAX_NOTED": (0, 1),

@@ -9,8 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 
 from dlm.node.inspection import questions
-from dlm.node.inspection.questions import PATIENCE_US
-from dlm.node.inspection.turns import Question
+from dlm.node.inspection.questions import PATIENCE_US, Question
 from dlm.node.service import DlmService
 from dlm.table import bodies
 from tests.lab.ring.simulator.cluster import SimCluster

@@ -30,9 +30,8 @@ from dlm.node.lockspaces.access import LockspaceAccess
 from dlm.node.memory_guard import MemoryGuard
 from dlm.node.operators.drain import Drain
 from dlm.node.requests import keep_requests
-from dlm.node.restarts.full_stop import FullStop
+from dlm.node.restarts.full_stop import FullStop, Pause
 from dlm.node.restarts.graceful_stop import GracefulStop
-from dlm.node.restarts.pause import Pause
 from dlm.node.restarts.saving import Saving
 from dlm.node.restarts.stalled_holders import StalledHolders
 from dlm.node.service import DlmService

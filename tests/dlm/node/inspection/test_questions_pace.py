@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from dlm.node.inspection import pace, questions, turns
+from dlm.node.inspection import questions
 from dlm.protocol.modes import PR
 from tests.dlm.bus import MS
 from tests.dlm.crowd import Crowd
@@ -41,16 +41,16 @@ def test_a_pause_of_the_process_costs_only_one_rest() -> None:
     crowd.ask(1, "show", name=b"0000")
     crowd.now += 900 * MS
     rid = crowd.ask(1, "show", name=b"0000")
-    assert crowd.until(lambda: crowd.result(rid)) == pace.LONGEST_REST_US
+    assert crowd.until(lambda: crowd.result(rid)) == questions.LONGEST_REST_US
 
 
 def test_one_input_with_many_questions_is_a_short_turn(monkeypatch: pytest.MonkeyPatch) -> None:
     """The other node does not limit its questions."""
-    monkeypatch.setattr(turns, "LISTS_AT_ONCE", 100)
+    monkeypatch.setattr(questions, "LISTS_AT_ONCE", 100)
     crowd = Crowd(128, cost=10)
     asked = [crowd.ask(2, "ls") for _ in range(40)]
     assert all(len(crowd.reply(rid)) == 128 for rid in asked)
-    assert crowd.longest_turn <= 2 * pace.TURN * crowd.cost
+    assert crowd.longest_turn <= 2 * questions.TURN * crowd.cost
 
 
 @pytest.mark.parametrize("verb", ["why", "history", "held_at", "waits", "show"])
@@ -58,7 +58,7 @@ def test_every_search_waits_for_the_end_of_a_rest(verb: str) -> None:
     crowd = Crowd(128, cost=500)
     crowd.ask(1, "ls")
     rid = crowd.ask(1, verb, name=b"0000", position=crowd[1].table.applied)
-    assert crowd.until(lambda: isinstance(crowd.result(rid), dict)) > pace.SLOW_US
+    assert crowd.until(lambda: isinstance(crowd.result(rid), dict)) > questions.SLOW_US
 
 
 def test_a_step_takes_fewer_names_if_they_have_many_locks() -> None:

@@ -7,8 +7,8 @@ from collections import Counter
 
 import pytest
 
-from dlm.node.locks import unused_names
-from dlm.node.locks.unused_names import GIVE_BACK_AFTER_US, MOST_CREDIT, STAYS_AFTER, UnusedNames
+from dlm.node.locks import private_names
+from dlm.node.locks.private_names import GIVE_BACK_AFTER_US, MOST_CREDIT, STAYS_AFTER, UnusedNames
 from dlm.table.messages import Kind, decode
 from dlm.table.names.directory import Placement
 from tests.dlm.bus import MS, Bus
@@ -101,14 +101,14 @@ def test_all_rules_hold_if_names_are_given_back_at_once(monkeypatch: pytest.Monk
         add(self, key)
 
     monkeypatch.setattr(UnusedNames, "add", with_credit)
-    monkeypatch.setattr(unused_names, "EARLY_BATCH", 1)
-    monkeypatch.setattr(unused_names, "EARLY_SPARED", 0)
+    monkeypatch.setattr(private_names, "EARLY_BATCH", 1)
+    monkeypatch.setattr(private_names, "EARLY_SPARED", 0)
     assert run(draw(seed, 3), lock_plugins(seed)).violation is None
 
 
 def test_all_members_together_keep_a_bounded_number_of_released_names(monkeypatch):
     """A node that restarts has to fetch them, while the keep time of its locks runs."""
-    monkeypatch.setattr(unused_names, "UNUSED_KEPT", 30)
+    monkeypatch.setattr(private_names, "UNUSED_KEPT", 30)
     bus = Counting()
     for number in range(120):
         bus.pair(1 + number % 3, f"order/{number}")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from dlm.node.inspection import questions, turns
+from dlm.node.inspection import questions
 from dlm.table.messages import Kind
 from tests.dlm.bus import LEASE, MS
 from tests.dlm.crowd import GREEDY, OTHER, Crowd
@@ -19,7 +19,7 @@ def short_pages(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.fixture
 def no_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     """The asking node sends all its questions simultaneously."""
-    monkeypatch.setattr(turns, "LISTS_AT_ONCE", 1000)
+    monkeypatch.setattr(questions, "LISTS_AT_ONCE", 1000)
 
 
 @pytest.mark.parametrize("asked", [1, 2])
@@ -28,7 +28,7 @@ def test_many_lists_of_one_user_hardly_delay_another_user(asked: int) -> None:
     for session in range(100, 140):
         crowd.ls(asked, crowd.connect(asked, session, 1000))
     crowd.until(lambda: crowd.lists[0].is_done)
-    assert len(crowd[asked].service.questions.turns.begun) <= turns.LISTS_AT_ONCE
+    assert len(crowd[asked].service.questions.turns.begun) <= questions.LISTS_AT_ONCE
     assert crowd.reply(crowd.ask(asked, "show", OTHER, name=b"0007"), 0.5)["holders"]
     other = crowd.ls(asked, OTHER)
     crowd.until(lambda: other.is_done)
@@ -48,7 +48,7 @@ def test_many_users_share_a_few_unfinished_pages() -> None:
     crowd = Crowd(4)
     sessions = [crowd.connect(2, user, user) for user in range(100, 120)]
     asked = [[crowd.ask(2, "ls", session) for _ in range(6)] for session in sessions]
-    assert len(crowd.kinds(2)) == turns.FULL_SHARES * turns.LISTS_AT_ONCE
+    assert len(crowd.kinds(2)) == questions.FULL_SHARES * questions.LISTS_AT_ONCE
     crowd.reply(asked[-1][0])
     assert not any(crowd.result(own[-1]) for own in asked)
     assert all(len(crowd.reply(rid)) == 4 for own in asked for rid in own)
@@ -58,7 +58,7 @@ def test_the_lists_of_one_user_finish_one_after_the_other(short_pages: None) -> 
     crowd = Crowd(40)
     lists = [crowd.ls(2) for _ in range(30)]
     crowd.until(lambda: any(each.is_done for each in lists))
-    assert sum(bool(each.rows) for each in lists) <= 2 * turns.LISTS_AT_ONCE
+    assert sum(bool(each.rows) for each in lists) <= 2 * questions.LISTS_AT_ONCE
     assert crowd.until(lambda: all(each.is_done for each in lists)) < questions.READING_US
     assert {each.complete_rows for each in lists} == {40}
 
