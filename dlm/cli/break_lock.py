@@ -9,10 +9,8 @@ from contextlib import closing
 import click
 
 import dlm
-from dlm.cli.node_names import node_names
-from dlm.cli.output import in_space, json_option, print_json
+from dlm.cli.output import in_space, json_option, node_names, owner_of, print_json, suspended_locks
 from dlm.cli.recipe_state import role
-from dlm.cli.suspended import owner_of, suspended_locks
 from dlm.client.session.flows import run
 from dlm.recipes.by_name import AMBIGUOUS, LOCK, Named, everything_named, with_fence
 from dlm.types.names import name_bytes

@@ -17,9 +17,16 @@ import click
 import dlm
 from dlm.cli import recipe_state
 from dlm.cli.hold_ages import HoldAges
-from dlm.cli.node_names import node_names
-from dlm.cli.output import fresh_option, in_space, json_option, print_json, print_lock
-from dlm.cli.suspended import describe, suspended_locks
+from dlm.cli.output import (
+    describe,
+    fresh_option,
+    in_space,
+    json_option,
+    node_names,
+    print_json,
+    print_lock,
+    suspended_locks,
+)
 from dlm.client.session import flows
 from dlm.client.session.refusals import suggest_demo
 from dlm.errors import NotStored

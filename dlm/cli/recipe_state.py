@@ -11,7 +11,7 @@ from dlm.cli.hold_ages import HoldAges
 from dlm.client.session.flows import run
 from dlm.recipes import by_name
 from dlm.recipes.by_name import Named
-from dlm.recipes.term import LEADER_HEAD
+from dlm.recipes.election import LEADER_HEAD
 from dlm.types.names import name_text
 from vsync.helpers.text import as_word
 from vsync.types.status.recipes import COUNTER, ELECTION, JOB, SEMAPHORE, gate_of

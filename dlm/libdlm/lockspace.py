@@ -16,7 +16,7 @@ Everything else is a ``Status``, which comes by callback, by waiting for the sta
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypedDict, Unpack
 
@@ -33,7 +33,6 @@ from dlm.client.session.transaction import checked_xid
 from dlm.errors import InvalidRequest, LockBusy, NotConnected, NotHeld
 from dlm.libdlm.callbacks import Callbacks
 from dlm.libdlm.lock import UNCHANGED, Ast, Bast, CallbackLock, OnLost, Unchanged
-from dlm.libdlm.losses import LeaseWatch
 from dlm.libdlm.status import Lksb, Status
 from dlm.protocol import arguments
 from dlm.protocol.modes import CANCEL, FORCEUNLOCK, IVVALBLK, VALBLK, VALUE_DIRECTION, WRITES
@@ -42,8 +41,10 @@ from dlm.types.names import name_bytes
 from vsync.ipc.channel import OnReply
 
 if TYPE_CHECKING:
+    from threading import RLock
     from typing import Self
 
+    from dlm.client.session.session import Session
 
 UNLOCK_FLAGS = CANCEL | VALBLK | IVVALBLK | FORCEUNLOCK
 RESNAME_MAXLEN = 64  #: bytes, as in libdlm
@@ -589,3 +590,64 @@ class Lockspace:
 
 def _fitted(callback: Any, call: str) -> Any:
     return callback if callback is None or callback is UNCHANGED else fitted(callback, call)
+
+
+# -- losses ----------------------------------------------------------------------------------------------------
+# Finds the losses of a ``Lockspace`` that no push reports: a node that is stopped or cut off cannot send one.
+
+LAG_US = 250_000  #: a grant may come before its lease; for so long that is no loss
+
+
+class LeaseWatch:
+    """Lets ``on_lost`` be called when the lease runs out. While the lease is valid, a look visits no lock."""
+
+    def __init__(self, session: Session, guard: RLock, locks: Mapping[int, CallbackLock]) -> None:
+        self._session = session
+        self._guard = guard
+        self._locks = locks
+        self._generation = 0  #: no lock of an earlier generation is left to report
+        self._fresh: dict[int, int] = {}  #: locks that were granted without a lease, and until when it may lag
+        self._closed = False
+        self._wake = session.driver.worker("dlm-lease", self._look)
+        session.changed.listeners.add(self._wake)
+
+    def granting(self, lock: CallbackLock, generation: int) -> None:
+        """Call this under the guard before a grant completes, so that an eviction is reported ahead of it."""
+        self._evict_before(generation)
+        published, deadline = self._session.lease()
+        now = self._session.clock_us()
+        if not lock.fence and (published < generation or now >= deadline):
+            self._fresh[lock.serial] = now + LAG_US
+        self._wake()
+
+    def close(self) -> None:
+        """Stop watching."""
+        self._closed = True
+        self._session.changed.listeners.discard(self._wake)
+        self._wake()
+
+    def _evict_before(self, generation: int) -> None:
+        if generation > self._generation:
+            self._generation = generation
+            for lock in self._locks.values():
+                if lock.fence and lock.generation < generation:
+                    lock.mark_lost("evicted")
+
+    def _look(self) -> float | None:
+        """Report what is lost. Return the seconds until the next look, or ``None`` if there is nothing to watch."""
+        session = self._session
+        with self._guard:
+            if self._closed or session.closed or not self._locks:
+                return None
+            generation, deadline = session.lease()
+            now = session.clock_us()
+            self._evict_before(generation)
+            if generation == self._generation and now < deadline:
+                self._fresh.clear()
+                return session.lease_rest_s()
+            self._fresh = {serial: until for serial, until in self._fresh.items() if now < until}
+            for lock in self._locks.values():
+                if lock.serial not in self._fresh and lock.loss_now() == "lease":
+                    # A node that ends a session says so in the lease first, then in a frame.
+                    lock.report_loss("daemon_gone" if session.lease() == (0, 0) else "lease")
+            return POLL_S if any(lock.watched for lock in self._locks.values()) else None

@@ -14,11 +14,10 @@ from tooz.partitioner import Partitioner
 
 from dlm.client.session.deadline import Deadline
 from dlm.client.session.held import Held
-from dlm.tooz_driver.backend import Backend, translated
+from dlm.tooz_driver.backend import Backend, Options, translated
 from dlm.tooz_driver.encoding import Record
 from dlm.tooz_driver.hub import Hub, at_hub
 from dlm.tooz_driver.lock import VsyncLock
-from dlm.tooz_driver.options import Options
 from dlm.tooz_driver.worker import Worker
 from dlm.types.names import name_bytes
 from vsync.helpers.forked import close_in_child

@@ -14,7 +14,7 @@ from dlm.errors import InvalidRequest
 from dlm.protocol import idle_page
 from dlm.protocol.modes import EX
 from dlm.protocol.permits import Size
-from dlm.recipes import barrier, counter, election, former_barrier, semaphore, term
+from dlm.recipes import barrier, counter, election, former_barrier, semaphore
 from dlm.recipes.former_semaphore import FormerRecipe
 from dlm.recipes.notifier import Membership
 from dlm.tooz_driver.encoding import Record
@@ -75,7 +75,7 @@ class Welcomes(Target):
         if page is not None:
             with contextlib.closing(page), contextlib.suppress(LeasePageError):
                 page.read()
-        term.LEADER_HEAD.pack(1, welcome["node"]["id"], welcome["session"])
+        election.LEADER_HEAD.pack(1, welcome["node"]["id"], welcome["session"])
         assert type(welcome["node"]["name"]) is type(welcome["cluster"]) is str
         return True
 
@@ -208,7 +208,7 @@ class ValueBlocks(Target):
         readers = {
             barrier.STATE.pack(barrier.MAGIC, 2, 2**64 - 2): self._generation,
             Size(2, False).recorded(b""): FormerRecipe(semaphore.Semaphore(None, "x", 2))._agree,
-            term.LEADER_HEAD.pack(1, 2, 3) + "wéb".encode(): election.leader_in,
+            election.LEADER_HEAD.pack(1, 2, 3) + "wéb".encode(): election.leader_in,
             b"-12": lambda held: counter.Counter(None, "x")._number(held.value),
             Record(1, 2, 3, b"x").pack(): lambda held: Record.read(held.value),
         }

@@ -11,13 +11,13 @@ import sys
 import time
 
 from dlm import Client  # noqa: F401 - imported before the forks
-from dlm.cli.run import long_wait
+from dlm.cli.run import locked_command
 from dlm.cli.run.command_line import command_line, main
 
 LIMIT_S = 180  #: a run that hangs ends with exit code 142
 
 if __name__ == "__main__":
-    long_wait.QUIET_S = LIMIT_S  # a slow machine adds no line to what the tests read
+    locked_command.QUIET_S = LIMIT_S  # a slow machine adds no line to what the tests read
     command_line()  # argparse imports modules and compiles patterns on first use
     gc.disable()  # a collection in a child would copy the parent's memory
     for line in sys.stdin:

@@ -13,9 +13,8 @@ from typing import Any
 import pytest
 
 import dlm
-from dlm.recipes.election import Election, Leader
+from dlm.recipes.election import Election, Leader, Term
 from dlm.recipes.semaphore import Permit
-from dlm.recipes.term import Term
 from tests.timers import LiveCluster
 from tests.waiting import until
 from vsync.testing.local_cluster import LocalNode, die_with_parent

@@ -93,7 +93,7 @@ def run_demo(vsync, env=PLAIN):
 
 def import_every_module(python, env=PLAIN):
     imported = run(python, "-c", IMPORT_EVERY_MODULE, *PACKAGES, env=env).split()
-    assert {"vsync.cluster.management.certificates", "dlm.cli.run.guard"} <= set(imported)
+    assert {"vsync.cluster.management.certificates", "dlm.cli.run.child_job"} <= set(imported)
 
 
 def run_init_and_join(vsync, env=PLAIN):

@@ -1,4 +1,4 @@
-"""What the guard of ``dlm run`` does in its own process (``dlm.cli.run.guard``)."""
+"""What the guard of ``dlm run`` does in its own process (``dlm.cli.run.child_job``)."""
 
 from __future__ import annotations
 

@@ -13,9 +13,8 @@ from dlm.client.session.with_blocks import Entry
 from dlm.errors import LockLost
 from dlm.recipes.barrier import BarrierBase, Passage
 from dlm.recipes.counter import CounterBase
-from dlm.recipes.election import ElectionBase, Leader, Loop, Observer
+from dlm.recipes.election import ElectionBase, Leader, Loop, Observer, TermBase, TermEndBase
 from dlm.recipes.semaphore import PermitBase, SemaphoreBase
-from dlm.recipes.term import TermBase, TermEndBase
 
 
 class AsyncPermit(PermitBase[AsyncHeld], AsyncHandle):

@@ -8,10 +8,11 @@ from typing import TYPE_CHECKING, Any, cast
 
 from dlm.client.session.core import states
 from dlm.client.session.core.base_session import SERVICE, BaseSession
+from dlm.client.session.core.dialer import Dialer
+from dlm.client.session.core.kept import Kept
 from dlm.client.session.core.lock_record import Record
 from dlm.client.session.core.states import BROKEN, DAEMON_GONE, FORKED, DropStep
 from dlm.client.session.janitor import Note
-from dlm.client.session.keeping import renewal
 from dlm.client.session.keeping.keeper import Keeper
 from dlm.client.session.keeping.verdicts import UNATTENDED
 from dlm.client.session.owners.surroundings import ENCLOSING
@@ -73,11 +74,11 @@ class Session(BaseSession):
         if channel.shared is not None and connection.reads_marks:
             self.post("reads_marks", {})
         if channel.remote:
-            channel.needs_lease = lambda: renewal.needs_lease(self, connection)
+            channel.needs_lease = lambda: needs_lease(self, connection)
             channel.renewed.listeners.add(self.keeper.renewed)
             self.post("reads_marks", {"in_order": True})
         if channel.remote and connection.reconnect:
-            channel.worth_until = lambda: renewal.worth_until(self)
+            channel.worth_until = lambda: worth_until(self)
             channel.on_unserved = lambda: self.driver.later(lambda: connection.search(self))
         if connection.moves:
             channel.may_leave = lambda: not self.counts and self.keeper.may_leave(self)
@@ -237,3 +238,46 @@ class Session(BaseSession):
         self.cache.idle.clear()
         self.changed.listeners.clear()
         self.changed.of_all.listeners.clear()
+
+
+# -- renewal ---------------------------------------------------------------------------------------------------
+# What the locks of a remote session mean for its pace (``vsync.ipc.remote.pace``).
+#
+# The tunnel's thread calls these functions, so they only read.
+
+#: A rest uses up to two thirds of a lease. A lock that is kept for fewer leases than this cannot spare that.
+RESTING_KEEP_LEASES = 2
+
+
+def needs_lease(session: BaseSession, connection: Dialer[Any]) -> bool:
+    """True if the session holds a lock that is not kept, or only briefly. A waiting request needs no lease.
+
+    A shorter delay suffices to suspend or close a session that rests. So one with locks or requests does not rest
+    if the program would notice that: through ``on_state``, or because its client does not reconnect.
+    """
+    assert session.channel.pace is not None
+    if session.registered and (connection.on_state or not connection.reconnect):
+        return True
+    least_keep_us = RESTING_KEEP_LEASES * session.channel.pace.answer.lease
+    for serial, record in session.registered.copy().items():
+        kept = session.keeper.locks.get(serial)
+        if (kept is None or kept.keep_us < least_keep_us) and record.needs_lease():
+            return True
+    return False
+
+
+def worth_until(session: BaseSession) -> int | None:
+    """Return when the next kept lock expires, or else when one would. ``None``: there is no lock and no request."""
+    keeper, now = session.keeper, session.clock_us()
+    if not (session.registered or keeper.locks or keeper.releasing):
+        return None
+    expiries = [_expiry(kept) for kept in keeper.locks.copy().values() if kept.keep_us and not kept.lost]
+    last_lease = max(session.channel.last_deadlines.copy().values(), default=0)
+    return min([expiry for expiry in expiries if expiry > now], default=last_lease + session.keep_us)
+
+
+def _expiry(kept: Kept) -> int:
+    """``place.until`` lags behind the leases that have arrived since the keeper's last poll."""
+    place = kept.place
+    last_lease = 0 if place.over else place.session.channel.last_deadlines.get(place.generation, 0)
+    return max(place.until, last_lease + kept.keep_us)

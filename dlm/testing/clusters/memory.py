@@ -20,12 +20,15 @@ from typing import Any, cast
 from dlm.node.service import DlmService
 from dlm.recipes.once import CLOCK_SHIFT
 from dlm.testing.clusters.cluster import STEP_S, Cluster, environment
-from dlm.testing.clusters.idle_time import IdleTime
-from dlm.testing.clusters.served_node import ServedNode
 from dlm.testing.clusters.simulated_pages import SimulatedPages
 from dlm.testing.clusters.virtual_hosts import HOP_US, SECOND, Host, Network
 from vsync.core.core import Core
 from vsync.helpers.polling import nonblocking_pipe
+from vsync.ipc.server import Server
+from vsync.ipc.sessions import Session
+from vsync.ring.states import FORWARD_TIMER, OPERATIONAL
+from vsync.runtime.loop import welcome_of
+from vsync.service import Credentials
 from vsync.testing.local_cluster import ClusterError, LocalCluster
 from vsync.testing.virtual_node import VirtualNode
 from vsync.types.views import ClusterConfig
@@ -322,3 +325,208 @@ class _Sockets:
         for served in self.served.values():
             served.publish()
         self.pages.publish_closed()
+
+
+# -- idle time -------------------------------------------------------------------------------------------------
+# Lets a long idle time pass without simulating each rotation of the token.
+#
+# An idle ring only passes its token around, and each rotation renews the leases and restarts the ring's timers. So
+# the rotations of a whole interval can be left out if those timers and leases are moved by that interval. Nothing
+# else is moved: timeouts, keep times, lock delays and all other deadlines of the services fire at their own times,
+# and no interval reaches beyond one of them.
+
+MARGIN_US = 5 * SECOND  #: of quiet beyond the lease, so that the aftermath of a view change is simulated
+LONGEST_SKIP_US = 60 * SECOND  #: a service that looks at the clock only when the token passes is at most so late
+ROTATIONS = 3  #: are simulated before and after each interval, so that real tokens confirm the leases
+
+
+class IdleTime:
+    """Watches a cluster during one call of ``advance``."""
+
+    def __init__(self, network: Network) -> None:
+        self._network = network
+        self._seen: object = None
+        self._resumes_at = 0  #: the time from which the next interval may be skipped
+
+    def skippable(self, until: int) -> int:
+        """Return how many µs can be skipped now, on the way to the time ``until``. Call it after each step."""
+        now, hosts = self._network.scheduler.now, self._awake()
+        timings = [host.core.engine.timing for host in hosts]
+        activity = [(host.me, host.core.engine.ring.id, host.core.engine.ring.high) for host in hosts]
+        if activity != self._seen:
+            self._seen = activity
+            self._resumes_at = now + MARGIN_US + max((each.lease for each in timings), default=0)
+        if now < self._resumes_at or not all(self._is_idle(host, hosts) for host in hosts):
+            return 0
+        end = min(until, now + LONGEST_SKIP_US, *map(_service_deadline, hosts))
+        return max(0, end - now - _rotations_us(hosts))
+
+    def skip(self, interval: int) -> None:
+        """Let an interval pass that ``skippable`` has returned."""
+        hosts, now = self._awake(), self._network.scheduler.now
+        for host in hosts:
+            _postpone_ring(host, host.clock(now + interval) - host.clock(now))
+        self._network.scheduler.advance(interval / SECOND)
+        self._resumes_at = now + interval + _rotations_us(hosts)
+
+    def _awake(self) -> list[Host]:
+        return [host for host in self._network.hosts.values() if host.up and not host.paused]
+
+    def _is_idle(self, host: Host, awake: list[Host]) -> bool:
+        """True if the node's ring has exactly the nodes that it can reach, and its token is being held."""
+        engine = host.core.engine
+        side = [each for each in awake if each is host or self._network.connected(host.id, each.id)]
+        is_complete = engine.state is OPERATIONAL and engine.ring.member_set == {each.me for each in side}
+        has_work = (
+            host.leaving or engine.queue or engine.pieces or engine.flush_due or FORWARD_TIMER in engine.timers
+        )
+        return is_complete and not has_work and any(each.core.engine.ring.held is not None for each in side)
+
+
+def _rotations_us(hosts: list[Host]) -> int:
+    return ROTATIONS * max((host.core.engine.timing.hold for host in hosts), default=0)
+
+
+def _service_deadline(host: Host) -> int:
+    """Return the true time of the next deadline, apart from the ring's timers and the renewal of the lease."""
+    far = 2 * LONGEST_SKIP_US
+    _postpone_ring(host, far)
+    deadline = host.core.next_deadline()
+    _postpone_ring(host, -far)
+    return host.true_time(host.clock() + far if deadline is None else deadline)
+
+
+def _postpone_ring(host: Host, interval: int) -> None:
+    """Move all times that each rotation of the token would have renewed."""
+    engine, replica = host.core.engine, cast(DlmService, host.core.by_name["dlm"]).replica
+    ring, roll, lease = engine.ring, engine.roll, replica.lease
+    for timer in engine.timers:
+        engine.timers[timer] += interval
+    ring.last_accepted += interval
+    roll.progress_at += interval
+    roll.renewed_at += interval
+    if ring.sent_at is not None:
+        ring.sent_at += interval
+    if engine.lease_basis is not None:
+        engine.lease_basis += interval
+    if lease.running:
+        lease.deadline += interval
+    replica.schedule.invalidate()  # it may be the time at which a single node renews its lease
+
+
+# -- served node -----------------------------------------------------------------------------------------------
+# A simulated node behind the daemon's own Unix socket, so that every client can use it unchanged.
+
+REQUEST_US = 5_000  #: may pass until a reply, also while the clock is frozen: some replies need a short timer
+
+
+class ServedNode:
+    """The ``SessionHost`` of one incarnation of a simulated node."""
+
+    def __init__(self, node: VirtualNode, socket: Path, pages: SimulatedPages) -> None:
+        self.node = node
+        self.behind: set[int] = set()  #: the sessions that have not yet answered ``announce_time``
+        self._pages = pages
+        self.releasing = frozenset((each.name, verb) for each in node.core.services for verb in each.releasing)
+        self._lease = next(each.lease for each in node.core.services if each.lease)
+        self._numbers = itertools.count(1)
+        self._sessions: dict[int, Session] = {}
+        self._unsent: dict[int, Session] = {}
+        self._asked: dict[tuple[int, int], int] = {}  # when the requests without a reply came, oldest first
+        self.server = Server(socket, socket.parent, self)
+
+    @property
+    def has_lease(self) -> bool:
+        """True while locks are valid here."""
+        return self.node.clock() < self._lease(0)[1]
+
+    def leeway(self) -> int:
+        """Return what is left of ``REQUEST_US`` for the newest request without a reply."""
+        return next(reversed(self._asked.values())) + REQUEST_US - self.node.clock() if self._asked else 0
+
+    def announce_time(self) -> set[int]:
+        """Ask the clients to do what is due by the cluster's clock. Return the sessions that were asked.
+
+        A client that still owes an answer is left out, because it is stopped or its event loop is blocked.
+        """
+        watching = cast(DlmService, self.node.core.by_name["dlm"]).kept.watching
+        asked = (watching.keys() & self._sessions.keys()) - self.behind
+        self.behind |= asked
+        for number in asked:
+            self.push(number, "dlm", "clock", {})
+        return asked
+
+    def publish(self) -> None:
+        """Bring the lease pages up to date."""
+        self._pages.note_keep_time(cast(DlmService, self.node.core.by_name["dlm"]).replica.keep.setting)
+        for number, session in self._sessions.items():
+            generation, deadline = self._lease(number)
+            if self._pages.publish(session, generation, deadline and self.node.true_time(deadline)):
+                self.push(number, "dlm", "lease", {})  # a client sleeps until the former deadline, or any push
+
+    def flush(self) -> None:
+        """Send what is queued."""
+        while self._unsent:
+            self._unsent.popitem()[1].flush()
+        if self.node.core.under_way.held:
+            for number in self.node.core.release_sessions():
+                if number in self._sessions:
+                    self._sessions[number].hold(False)
+
+    def push(self, session: int, service: str, kind: str, data: Any) -> None:
+        """Queue a push, if the client is still there."""
+        if (target := self._sessions.get(session)) is not None:
+            target.push(service, kind, data, {})
+            self._unsent[session] = target
+
+    def close(self) -> None:
+        """End all sessions. The core hears nothing of it."""
+        while self._sessions:
+            self._pages.session_closed(self._sessions.popitem()[1])
+        self.server.close("stopped", "the test has stopped this node")
+
+    # -- SessionHost
+
+    def new_session(self) -> int:
+        return next(self._numbers)
+
+    def session_opened(self, session: Session, who: Credentials) -> None:
+        self._sessions[session.number] = self._unsent[session.number] = session
+        self._pages.session_opened(session)
+        session.welcome(welcome_of(self.node.core))
+        self.node.admit(session.number, who)
+
+    def session_request(self, session: int, rid: int, service: str, verb: str, args: dict[str, Any]) -> None:
+        if (service, verb) == ("node", "record"):
+            self.session_reply(session, rid, False, {"code": "off", "message": "an in-memory node has no recorder"})
+            return
+        if (service, verb) == ("dlm", "clock_seen"):
+            self.behind.discard(session)
+            return
+        if rid:
+            self._asked[session, rid] = self.node.clock()
+        self.node.request(session, rid, service, verb, args)
+        if session in self.node.core.under_way.held and session in self._sessions:
+            self._sessions[session].hold(True)
+
+    def session_reply(self, session: int, rid: int, ok: bool, data: Any) -> None:
+        self._asked.pop((session, rid), None)
+        if rid and (target := self._sessions.get(session)) is not None:
+            target.reply(rid, ok, data)
+            self._unsent[session] = target
+
+    def session_hung_up(self, session: int) -> None:
+        """A client has closed its socket itself."""
+        if session in self._sessions:
+            self._pages.forget(self._sessions[session])  # its page already says that its locks are invalid
+        if self.node.up:
+            self.node.hung_up(session)
+
+    def session_closed(self, session: int, code: str = "") -> None:
+        self._unsent.pop(session, None)
+        self.behind.discard(session)
+        if (closed := self._sessions.pop(session, None)) is not None:
+            self._pages.session_closed(closed)
+            if code and self.node.up:
+                self.node.interrupted(session, code)
+            self.node.close_session(session)

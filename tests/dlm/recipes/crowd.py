@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 import msgpack
 
 import dlm
-from dlm.client.session.core.request_window import Window
+from dlm.client.session.core.base_session import Window
 from dlm.client.session.session import Session
 from dlm.recipes.notifier import Membership
 from tests.waiting import until

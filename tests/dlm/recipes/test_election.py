@@ -10,9 +10,8 @@ from typing import Any
 import pytest
 
 import dlm
-from dlm.recipes.election import Election, Leader
+from dlm.recipes.election import LEADER_HEAD, Election, Leader, Term
 from dlm.recipes.notifier import Notifier
-from dlm.recipes.term import LEADER_HEAD, Term
 from tests.waiting import until
 
 InThread = Callable[[Callable[[], Any]], Any]

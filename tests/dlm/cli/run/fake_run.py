@@ -18,7 +18,7 @@ import time
 from pathlib import Path
 from typing import Any
 
-from dlm.cli.run import command_line, long_wait
+from dlm.cli.run import command_line, locked_command
 from dlm.cli.run.locked_command import LockedCommand
 
 FAKES = Path(__file__).parents[2] / "client" / "fakes.py"
@@ -56,7 +56,7 @@ def main() -> int:
 
     if os.environ.get("FAKE_OTHER_USER"):
         os.killpg = os.kill = _not_permitted
-    long_wait.QUIET_S = 3600  # a slow machine adds no line to what the tests read
+    locked_command.QUIET_S = 3600  # a slow machine adds no line to what the tests read
     code = LockedCommand(options, connect).run()
     if verbs := os.environ.get("FAKE_VERBS"):
         Path(verbs).write_text(" ".join(made[0].verbs()))

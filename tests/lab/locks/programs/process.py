@@ -15,7 +15,7 @@ from contextvars import Context
 from random import Random
 from typing import Any, TypeVar
 
-from dlm.client.session.core.request_window import Window
+from dlm.client.session.core.base_session import Window
 from dlm.client.session.deadline import CLOCK
 from dlm.client.session.flows import CANCEL_SCOPE, Flow, Owner
 from dlm.client.session.janitor import do

@@ -106,7 +106,7 @@ TINY: dict[str, tuple[Value, ...]] = {
     "vsync.core.overload.LEAST_WINDOW": (1,),
     "vsync.core.overload.MOST_WINDOW": (1, 2),
     "vsync.core.overload.RECENT_US": (1_000,),
-    "dlm.client.session.core.request_window.FIRST_SIZE": (0, 1),
+    "dlm.client.session.core.base_session.FIRST_SIZE": (0, 1),
     # shares of users
     "dlm.table.constants.MAX_SPACES": (3, 4),
     "dlm.table.constants.MAX_PER_USER": (1,),
@@ -121,7 +121,7 @@ TINY: dict[str, tuple[Value, ...]] = {
     "dlm.recipes.former_semaphore.FEW_SESSIONS": (1,),
     # clients that rest
     "dlm.client.session.keeping.keeper.IDLE_TICKS": (0, 1),
-    "dlm.client.session.keeping.renewal.RESTING_KEEP_LEASES": (1,),
+    "dlm.client.session.session.RESTING_KEEP_LEASES": (1,),
     # warnings before a restart
     "dlm.protocol.restart_limits.MAX_KEPT_PER_NODE": (1,),
     "dlm.protocol.restart_limits.MAX_REMOTE_HOLDERS": (0,),

@@ -13,7 +13,7 @@ from typing import Any
 
 from dlm import Mode, errors
 from dlm.client.aio.held import AsyncHandle, AsyncHeld
-from dlm.client.session.core.request_window import Unsent
+from dlm.client.session.core.base_session import Unsent
 from tests.lab.locks.programs.process import Interrupted
 from tests.lab.locks.programs.program import Program
 from tests.lab.locks.swarm.overload.scripts import SECOND

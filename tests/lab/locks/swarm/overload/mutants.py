@@ -5,8 +5,7 @@ The bugs that only lower the rate have scripted bursts in ``tests/simulators/loc
 
 from __future__ import annotations
 
-from dlm.client.session.core.base_session import BaseSession
-from dlm.client.session.core.request_window import Window
+from dlm.client.session.core.base_session import BaseSession, Window
 from dlm.node.service import DlmService
 from dlm.table.copies.outbox import Outbox
 from tests.lab.ring.mutants import FIRST, Mutant

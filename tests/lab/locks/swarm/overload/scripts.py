@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from random import Random
 
-from dlm.client.session.core import request_window
+from dlm.client.session.core import base_session
 from dlm.node import jobs
 from tests.lab.locks.swarm.budgets import Budgets
 from tests.lab.ring.simulator.slow_cpu import PAIR_US, CpuOptions
@@ -21,7 +21,7 @@ SCALED: Budgets = {
     "vsync.core.overload.LEAST": overload.LEAST // SCALE,
     "vsync.core.overload.LEAST_WINDOW": overload.LEAST_WINDOW // SCALE,
     "vsync.core.overload.MOST_WINDOW": overload.MOST_WINDOW // SCALE,
-    "dlm.client.session.core.request_window.FIRST_SIZE": request_window.FIRST_SIZE // SCALE,
+    "dlm.client.session.core.base_session.FIRST_SIZE": base_session.FIRST_SIZE // SCALE,
     "dlm.node.jobs.WINDOW": jobs.WINDOW // SCALE,
     "vsync.ring.ordering.forwarding.BYTES_UNDER_WAY": forwarding.BYTES_UNDER_WAY // SCALE,
     "vsync.types.limits.MESSAGES": limits.MESSAGES // SCALE,

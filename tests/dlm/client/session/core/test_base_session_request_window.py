@@ -6,8 +6,8 @@ import threading
 import pytest
 
 import dlm
-from dlm.client.session.core import request_window
-from dlm.client.session.core.request_window import FIRST_SIZE
+from dlm.client.session.core import base_session
+from dlm.client.session.core.base_session import FIRST_SIZE
 from dlm.client.session.deadline import GRACE_S
 from dlm.client.session.flows import Cancellation
 from tests.dlm.client.session.scenarios.steps import Stepper, Strike, strike
@@ -202,7 +202,7 @@ def test_an_unlock_that_overtakes_its_request_is_repeated():
 
 
 def test_threads_get_their_turns_through_the_janitor(three, name, in_thread, monkeypatch):
-    monkeypatch.setattr(request_window, "FIRST_SIZE", 0)
+    monkeypatch.setattr(base_session, "FIRST_SIZE", 0)
     with three.client("a") as locks:
         held, granted, calls = locks.acquire(name), [], []
 
@@ -229,7 +229,7 @@ def test_a_multi_lock_counts_for_all_its_names():
 
 
 def test_a_window_needs_no_new_thread(three, name, monkeypatch):
-    monkeypatch.setattr(request_window, "FIRST_SIZE", 0)
+    monkeypatch.setattr(base_session, "FIRST_SIZE", 0)
     with three.client("a") as locks:
         locks.show(name)
         monkeypatch.setattr(threading.Thread, "start", None)

@@ -2,7 +2,7 @@
 
 from types import SimpleNamespace
 
-from dlm.cli.run import long_wait
+from dlm.cli.run import locked_command
 from tests.waiting import until
 
 
@@ -19,8 +19,8 @@ class Connecting:
 def test_a_slow_first_connection_is_no_trouble_and_a_failed_one_is_reported_once(monkeypatch):
     said, connection = [], Connecting()
     for name, value in {"QUIET_S": 0.001, "AGAIN_S": 0.001, "say": said.append}.items():
-        monkeypatch.setattr(long_wait, name, value)
-    with long_wait.explaining(SimpleNamespace(connection=connection), b"job"):
+        monkeypatch.setattr(locked_command, name, value)
+    with locked_command.explaining(SimpleNamespace(connection=connection), b"job"):
         until(lambda: said or connection.looks > 3, "some looks")
         assert said == []
         connection._failure, before = OSError("refused"), connection.looks
