@@ -52,7 +52,7 @@ def enter(table: TableState, entering: list[Part], out: LockEffects) -> bool:
         settle(table, resource.name, out)
     for resource, lock in entering:
         if lock.multilock and lock.key in resource.locks:
-            blocking.queued(resource, lock, out)
+            blocking.notify_for_queued(resource, lock, out)
     return True
 
 

@@ -26,7 +26,7 @@ from vsync.client.events import Message, View, messages_of
 from vsync.core.core import Push, Reply
 from vsync.errors import NotConnected, ProtocolError
 from vsync.helpers import url
-from vsync.ipc import lease_page, socket_channel
+from vsync.ipc import handshake, lease_page
 from vsync.ipc.framing import Decoder
 from vsync.ipc.lease_page import LeasePage, LeasePageError, LeasePageReader
 from vsync.ipc.remote.lease import Answer
@@ -65,13 +65,13 @@ class Welcomes(Target):
 
     def prepare(self):
         self.file("page").write_bytes(_lease_page(self.file("page"))[1])
-        socket_channel.LeasePageReader = lambda name, *times: LeasePageReader(self.file(name), *times)
+        handshake.LeasePageReader = lambda name, *times: LeasePageReader(self.file(name), *times)
         self.seeds = [packb(["welcome", 1, WELCOME]), packb(["error", "busy", "no room"])]
 
     def take(self, data):
         decoder = Decoder()
         decoder.feed(len(data).to_bytes(4) + data)
-        welcome, page = socket_channel.welcomed(decoder.next(), SECOND)
+        welcome, page = handshake.welcomed(decoder.next(), SECOND)
         if page is not None:
             with contextlib.closing(page), contextlib.suppress(LeasePageError):
                 page.read()

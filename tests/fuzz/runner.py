@@ -32,7 +32,7 @@ GUIDES = (
     "vsync.store", "vsync.config", "vsync.types.timing", "vsync.transport.config", "vsync.transport.bundles",
     "vsync.transport.key_change.decode_notice", "vsync.transport.udp.UdpTransport._take",
     "vsync.transport.datagrams.pieces",
-    "vsync.ipc.socket_channel.welcomed", "vsync.ipc.lease_page", "vsync.client.events", "dlm.protocol.idle_page",
+    "vsync.ipc.handshake.welcomed", "vsync.ipc.lease_page", "vsync.client.events", "dlm.protocol.idle_page",
     "dlm.recipes", "dlm.tooz_driver.encoding", "vsync.transport.node_facts.decode_facts",
     "vsync.cluster.keystore", "vsync.cluster.management.messages", "vsync.cluster.management.invited_hosts",
     "vsync.cluster.management.certificates.is_ahead", "vsync.cluster.management.certificates.pin_shown",

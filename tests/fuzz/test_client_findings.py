@@ -11,7 +11,7 @@ from dlm.errors import InvalidRequest
 from tests.fuzz.client_targets import WELCOME, GroupMessages, ValueBlocks
 from tests.fuzz.traffic import ROOT
 from vsync.errors import ProtocolError
-from vsync.ipc.socket_channel import welcomed
+from vsync.ipc.handshake import welcomed
 from vsync.services.groups.messages import BATCH, encode
 
 WELCOMES = [

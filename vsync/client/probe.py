@@ -16,18 +16,11 @@ from typing import Any, cast
 from vsync.errors import DaemonTooOld, ProtocolError, VsyncError
 from vsync.helpers.text import duration
 from vsync.helpers.url import parse
-from vsync.ipc.framing import PROTOCOL_VERSION, Decoder, encode
+from vsync.ipc.framing import PROTOCOL_VERSION, RECEIVE, Decoder, encode
+from vsync.ipc.handshake import CONNECT_S, check_daemon_release
 from vsync.ipc.portability import if_systemd
 from vsync.ipc.restart_note import second_socket, why_waiting
-from vsync.ipc.socket_channel import (
-    CONNECT_S,
-    IS_IT_STOPPED,
-    RECEIVE,
-    check_daemon_release,
-    connect,
-    socket_path,
-    url_of,
-)
+from vsync.ipc.socket_channel import IS_IT_STOPPED, connect, socket_path, url_of
 from vsync.types.status.node import Status
 
 TIMEOUT_S = 0.5

@@ -16,8 +16,9 @@ from vsync.errors import VsyncError
 from vsync.helpers.url import parse
 from vsync.ipc import restart_note
 from vsync.ipc.channel import Channel
+from vsync.ipc.handshake import program_name
 from vsync.ipc.reply import Signal, run_blocking
-from vsync.ipc.socket_channel import connect, program_name
+from vsync.ipc.socket_channel import connect
 
 if TYPE_CHECKING:
     from vsync.ipc.aio import LoopChannel

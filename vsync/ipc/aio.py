@@ -25,7 +25,8 @@ from vsync.helpers.late_import import check_release
 from vsync.helpers.url import parse
 from vsync.ipc import socket_channel as ipc
 from vsync.ipc.channel import Channel, check_client_name
-from vsync.ipc.framing import encode
+from vsync.ipc.framing import RECEIVE, encode
+from vsync.ipc.handshake import CONNECT_S, hello
 from vsync.ipc.local import LocalBase
 from vsync.ipc.portability import NO_SIGPIPE, refuse_windows, require_gil
 from vsync.ipc.sessions import LocalHost
@@ -152,11 +153,11 @@ class SocketLoopChannel(ipc.SocketBase, LoopChannel):
     async def open(self, name: str | None) -> None:
         """Connect, greet, and wait for the welcome."""
         with self._connecting():
-            async with asyncio.timeout(ipc.CONNECT_S):
+            async with asyncio.timeout(CONNECT_S):
                 await self._connect()
                 greeted = boot_us()
                 with contextlib.suppress(BrokenPipeError):  # the daemon has said why, or there is nothing to read
-                    self._socket.sendall(ipc.hello(name), NO_SIGPIPE)  # a new socket has room for it
+                    self._socket.sendall(hello(name), NO_SIGPIPE)  # a new socket has room for it
                 await self._await_welcome(greeted)
         self._begin_reading()
 
@@ -254,7 +255,7 @@ class SocketLoopChannel(ipc.SocketBase, LoopChannel):
         buffer = self._decoder.buffer()
         size = len(buffer)
         # A single builtin call. An interrupt right after ``recv`` would lose its bytes.
-        next(map(buffer.extend, map(self._socket.recv, [ipc.RECEIVE])))
+        next(map(buffer.extend, map(self._socket.recv, [RECEIVE])))
         return len(buffer) > size
 
     def _first_frame(self) -> Any:

@@ -12,6 +12,7 @@ from vsync.helpers.cpython import from_c
 
 MAX_IPC_FRAME = 2 << 20  #: bytes without the length; twice the largest message: listings are long
 PROTOCOL_VERSION = 1
+RECEIVE = 1 << 16  #: bytes that a client reads from its socket in one call
 
 _HEAD = 4
 _length_at = struct.Struct(">I").unpack_from

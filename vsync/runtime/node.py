@@ -19,8 +19,8 @@ from vsync.config.file import load, names_state_dir
 from vsync.errors import ConfigError, ForkedProcess, NotConnected, RequestFailed, StateDirectoryError, VsyncError
 from vsync.helpers.timeouts import seconds_to_wait
 from vsync.ipc.channel import Channel
+from vsync.ipc.handshake import program_name
 from vsync.ipc.portability import require_gil, require_linux
-from vsync.ipc.socket_channel import program_name
 from vsync.runtime.process import NodeProcess, check_settings
 from vsync.runtime.storage.state_directory import DirectoryInUse
 from vsync.runtime.thread import LaunchSettings, NodeThread

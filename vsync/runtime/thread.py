@@ -34,7 +34,8 @@ from vsync.runtime.storage.state_directory import MemoryStorage, StateDirectory,
 from vsync.runtime.vitals import Vitals
 from vsync.service import Service
 from vsync.transport import Transport
-from vsync.transport.config import TransportConfig, check_addresses, check_key, open_transport
+from vsync.transport.config import TransportConfig, check_addresses, check_key
+from vsync.transport.factory import open_transport
 from vsync.transport.redundant import RedundantLinks
 from vsync.types.views import ClusterConfig
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 from dataclasses import dataclass, field, replace
 
 from vsync.errors import ConfigError
-from vsync.transport import Transport
 from vsync.transport.address import check_loopback, doubt_about, ip_version
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.host_names import HostNames
@@ -42,24 +41,6 @@ class TransportConfig:
     def with_keys(self, keys: Keys) -> TransportConfig:
         """Return the same with other keys."""
         return replace(self, key=keys.key, next_key=keys.next_key, previous_key=keys.previous_key)
-
-
-def open_transport(config: ClusterConfig, options: TransportConfig, incarnation: int) -> Transport:
-    """Return the transport of node ``config.node``. Raises ``ConfigError``, ``TransportError``."""
-    check_addresses(config, options)
-    if options.kind == "zmq":
-        from vsync.transport.zmq import ZmqTransport
-
-        return ZmqTransport(config, options)
-    if options.kind == "udp":
-        from vsync.transport.udp import UdpTransport
-
-        return UdpTransport(config, options, incarnation)
-    if options.kind == "corosync":
-        from vsync.transport.corosync.transport import CorosyncTransport
-
-        return CorosyncTransport(config, options)
-    raise ConfigError(f"transport {options.kind!r} is not one of {', '.join(TRANSPORTS)}")
 
 
 def check_key(config: ClusterConfig, options: TransportConfig) -> None:

@@ -26,7 +26,7 @@ def look(table: Table, key: bytes) -> tuple[DirectoryEntry | None, Resource | No
     """
     entry = table.peek(key)
     resource = None if entry is None else contents(key, entry)
-    resource = resource and without_overdue(resource)
+    resource = resource and without_overdue(resource, table.waits.overdue)
     is_free = resource is not None and (not resource.locks or has_only_overdue_permits(table, resource))
     return (None, None) if is_free else (entry, resource)
 

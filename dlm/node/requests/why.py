@@ -70,7 +70,11 @@ def _answer(service: LockNode, chain: _Chain, key: bytes) -> dict[str, Any]:
     entry = None if key in table.vacant else table.find(key)
     space, plain = split_key(key)
     resource = entry.resource if entry is not None else None
-    if resource is not None and resource in table.waits.overdue.held and not without_overdue(resource).locks:
+    if (
+        resource is not None
+        and resource in table.waits.overdue.held
+        and not without_overdue(resource, table.waits.overdue).locks
+    ):
         entry = resource = None
     queue = [] if resource is None else [*resource.converting, *resource.waiting]
     waits = [chain.wait(lock, resource, 0) for lock in queue[:MAX_WAITS] if resource is not None]
@@ -82,7 +86,9 @@ def _answer(service: LockNode, chain: _Chain, key: bytes) -> dict[str, Any]:
         "state": "free" if entry is None else PLACEMENTS[entry.placement],
         "owner": (entry.owner or None) if entry is not None else None,
         "known": entry is None or resource is not None,
-        "held": [] if resource is None else [chain.party(lock, key) for lock in _holding(resource)[:MAX_BLOCKERS]],
+        "held": []
+        if resource is None
+        else [chain.party(lock, key) for lock in _holding(table, resource)[:MAX_BLOCKERS]],
         "waits": waits,
         "others": len(queue) - len(waits),
         "untold": untold,
@@ -176,8 +182,9 @@ class _Chain:
         return row
 
 
-def _holding(resource: Resource) -> list[Lock]:
-    return [lock for _, lock in sorted(without_overdue(resource).locks.items()) if lock.mode != NONE]
+def _holding(table: Table, resource: Resource) -> list[Lock]:
+    locks = without_overdue(resource, table.waits.overdue).locks
+    return [lock for _, lock in sorted(locks.items()) if lock.mode != NONE]
 
 
 def _granted(table: Table) -> dict[tuple[bytes, Key], int]:

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 _HOLDERS, _WITH_CONVERTERS = (State.GRANTED,), (State.GRANTED, State.CONVERTING)
 
 
-def queued(resource: Resource, lock: Lock, out: LockEffects, converters: bool = False) -> None:
+def notify_for_queued(resource: Resource, lock: Lock, out: LockEffects, converters: bool = False) -> None:
     """A request was blocked: notify the holders in its way, with ``converters`` also those that are converting.
 
     A holder is notified once of each higher mode. PR and CW exclude each other although neither is higher: a
@@ -36,13 +36,13 @@ def queued(resource: Resource, lock: Lock, out: LockEffects, converters: bool = 
             _tell(other, asked, asked, out)
 
 
-def refused(resource: Resource, lock: Lock, out: LockEffects) -> None:
+def notify_for_refused(resource: Resource, lock: Lock, out: LockEffects) -> None:
     """A request was refused: with NOQUEUEBAST the holders in its way are notified all the same."""
     if lock.flags & NOQUEUEBAST:
-        queued(resource, lock, out, converters=True)
+        notify_for_queued(resource, lock, out, converters=True)
 
 
-def remaining(resource: Resource, out: LockEffects) -> None:
+def notify_for_remaining(resource: Resource, out: LockEffects) -> None:
     """After grants and releases: notify holders of the highest mode that is still requested."""
     if not resource.listeners or not resource.queued:
         return

@@ -53,7 +53,7 @@ def convert(
         out.append(Effect(EffectKind.REFUSED, key, code := "deadlock" if cycle else "again", cycle=cycle))
         resource.context.history.asked(resource, lock, "refused", code)
         if flags & NOQUEUE:
-            blocking.refused(resource, lock, out)
+            blocking.notify_for_refused(resource, lock, out)
         lock.asked, lock.flags, lock.value = before
         return
     lock.since = now
@@ -61,7 +61,7 @@ def convert(
     if rival is not None:
         resource.scan(out)  # somebody holds less than before
     else:
-        blocking.queued(resource, lock, out)
+        blocking.notify_for_queued(resource, lock, out)
 
 
 def _conflicting_converter(resource: Resource, lock: Lock) -> Lock | None:

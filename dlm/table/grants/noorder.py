@@ -15,10 +15,10 @@ if TYPE_CHECKING:
     from dlm.table.grants.resource import Resource
 
 
-def grant_all(resource: Resource, out: LockEffects) -> None:
+def _grant_with_noorder(resource: Resource, out: LockEffects) -> None:
     """Grant queued requests until none fits."""
     passed = [0, 0]  # so many at the head of the convert queue, and of the wait queue, cannot overtake
-    while (found := _next(resource, passed)) is not None:
+    while (found := _next_with_noorder(resource, passed)) is not None:
         which, place = found
         lock = (resource.converting, resource.waiting)[which][place]
         mode = resource.grantable(lock)
@@ -30,7 +30,7 @@ def grant_all(resource: Resource, out: LockEffects) -> None:
         resource.grant(lock, mode, out)
 
 
-def _next(resource: Resource, passed: list[int]) -> tuple[int, int] | None:
+def _next_with_noorder(resource: Resource, passed: list[int]) -> tuple[int, int] | None:
     """Return the queue and the place of the next request that can be granted. This moves ``passed`` on."""
     for which, queue in enumerate((resource.converting, resource.waiting)):
         served = which == 0 or not resource.converting

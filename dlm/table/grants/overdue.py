@@ -101,13 +101,12 @@ class Overdue:
         assert self.since.keys() <= self.locks.keys(), "a lock has a time, but is not overdue"
 
 
-def without_overdue(resource: Resource) -> Resource:
+def without_overdue(resource: Resource, overdue: Overdue) -> Resource:
     """Return a name as it would be if its overdue locks had expired. The result is only for reading."""
-    waits = resource.context.waits
-    if waits is None or not (held := waits.overdue.held.get(resource)):
+    if not (held := overdue.held.get(resource)):
         return resource
     visible = copy(resource)
-    visible.locks = {key: lock for key, lock in resource.locks.items() if lock not in waits.overdue.locks}
+    visible.locks = {key: lock for key, lock in resource.locks.items() if lock not in overdue.locks}
     visible.held -= held
     visible.valid = resource.valid and not held & _WRITERS
     return visible

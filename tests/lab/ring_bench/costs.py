@@ -22,7 +22,8 @@ from vsync.helpers.text_table import show_all
 from vsync.testing.local_cluster import LocalCluster, free_ports
 from vsync.transport import Transport
 from vsync.transport.cluster_key import ClusterKey
-from vsync.transport.config import TRANSPORTS, TransportConfig, open_transport
+from vsync.transport.config import TRANSPORTS, TransportConfig
+from vsync.transport.factory import open_transport
 
 BATCH = 20  #: frames that are sent before they are received; any queue has room for them
 SIZES = (100, 60_000)

@@ -175,7 +175,7 @@ async def test_a_child_may_not_use_it_and_the_parent_goes_on(way: str, served: S
     ids=["no daemon", "a daemon that does not answer"],
 )
 def test_no_daemon(make: bool, words: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("vsync.ipc.socket_channel.CONNECT_S", 0.05)
+    monkeypatch.setattr("vsync.ipc.aio.CONNECT_S", 0.05)
     with socket.socket(socket.AF_UNIX) as listener:
         if make:
             listener.bind(str(tmp_path / "s.sock"))

@@ -10,7 +10,8 @@ import zmq
 from vsync.helpers.clock import boot_us
 from vsync.transport import Transport
 from vsync.transport.cluster_key import ClusterKey
-from vsync.transport.config import TransportConfig, open_transport
+from vsync.transport.config import TransportConfig
+from vsync.transport.factory import open_transport
 from vsync.types.views import ClusterConfig, Peer
 
 

@@ -14,7 +14,8 @@ from vsync import daemon
 from vsync.errors import ConfigError
 from vsync.helpers.clock import boot_us
 from vsync.transport.cluster_key import ClusterKey, create_key_file
-from vsync.transport.config import TransportConfig, open_transport
+from vsync.transport.config import TransportConfig
+from vsync.transport.factory import open_transport
 from vsync.transport.host_names import HostNames
 from vsync.types.views import ClusterConfig, Peer
 

@@ -17,7 +17,8 @@ from tests.vsync.transport.seals import LANE, give, opener, sealer
 from tests.vsync.transport.seals import OTHER as NEW
 from vsync.errors import ConfigError, TransportError
 from vsync.helpers.clock import boot_us
-from vsync.transport.config import TransportConfig, open_transport
+from vsync.transport.config import TransportConfig
+from vsync.transport.factory import open_transport
 from vsync.transport.key_change import Keys, obstacle
 from vsync.transport.udp_encryption import AuthenticationFailed
 from vsync.types.views import Member

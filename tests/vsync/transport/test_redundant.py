@@ -11,7 +11,8 @@ from tests.vsync.transport.networks import configuration, network, receive, sett
 from tests.vsync.transport.ports import free_ports
 from vsync.errors import ConfigError, TransportError
 from vsync.transport import Transport
-from vsync.transport.config import TransportConfig, open_transport
+from vsync.transport.config import TransportConfig
+from vsync.transport.factory import open_transport
 from vsync.transport.in_memory import MemoryHub
 from vsync.transport.udp import ENCAPSULATION, UdpTransport
 from vsync.types.views import ClusterConfig, Peer

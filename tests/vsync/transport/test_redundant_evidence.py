@@ -12,7 +12,8 @@ from tests.vsync.transport.connections import closing, configuration, connected,
 from tests.vsync.transport.ports import free_ports
 from vsync.helpers.clock import boot_us
 from vsync.transport import Transport
-from vsync.transport.config import TransportConfig, open_transport
+from vsync.transport.config import TransportConfig
+from vsync.transport.factory import open_transport
 from vsync.transport.zmq_connection import TRIES_US
 
 

@@ -13,7 +13,8 @@ from tests.vsync.transport.connections import closing, turn, until
 from tests.vsync.transport.ports import free_ports
 from vsync.transport import Transport
 from vsync.transport.cluster_key import ClusterKey
-from vsync.transport.config import TransportConfig, open_transport
+from vsync.transport.config import TransportConfig
+from vsync.transport.factory import open_transport
 from vsync.transport.link_monitor import LinkTiming
 from vsync.types.views import ClusterConfig, Peer
 

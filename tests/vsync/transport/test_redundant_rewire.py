@@ -15,7 +15,8 @@ from tests.vsync.transport.ports import free_ports
 from vsync.helpers.clock import boot_us
 from vsync.transport import Transport
 from vsync.transport.cluster_key import ClusterKey
-from vsync.transport.config import TransportConfig, open_transport
+from vsync.transport.config import TransportConfig
+from vsync.transport.factory import open_transport
 from vsync.types.views import ClusterConfig, Member, Peer, RingId
 from vsync.wire.frames import FrameType, cluster_tag, encode_header
 from vsync.wire.membership_frames import MergeDetect, NodeInfo, encode_merge_detect

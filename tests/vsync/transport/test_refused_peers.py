@@ -13,7 +13,8 @@ from tests.vsync.transport.ports import free_ports
 from vsync.errors import TransportError
 from vsync.transport import Transport
 from vsync.transport.cluster_key import ClusterKey
-from vsync.transport.config import TransportConfig, open_transport
+from vsync.transport.config import TransportConfig
+from vsync.transport.factory import open_transport
 from vsync.transport.refused_peers import SHOWN_US, Refusals
 from vsync.transport.udp import ENCAPSULATION
 from vsync.transport.udp_encryption import OVERHEAD, Encryptor

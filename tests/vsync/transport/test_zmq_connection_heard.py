@@ -9,7 +9,8 @@ from tests.vsync.transport.connections import closing, configuration, connected,
 from tests.vsync.transport.ports import free_ports
 from tests.vsync.transport.seals import KEY, OTHER
 from vsync.helpers.clock import boot_us
-from vsync.transport.config import TransportConfig, open_transport
+from vsync.transport.config import TransportConfig
+from vsync.transport.factory import open_transport
 from vsync.transport.link_monitor import NEVER
 from vsync.transport.quality.tcp import ATTEMPT_US, REST_US, SINGLE_US, OutageWatch
 from vsync.transport.zmq_connection import Connection

@@ -25,10 +25,10 @@ from types import CodeType
 
 from vsync.helpers.cpython import from_c, get_frame, running_code, tls_write_of
 from vsync.helpers.polling import new_poll
+from vsync.ipc.framing import RECEIVE
 from vsync.ipc.portability import ignores_sigpipe, without_sigpipe
 from vsync.ipc.reply import Signal, wait_until
 from vsync.ipc.reply_socket import has_native_threads
-from vsync.ipc.socket_channel import RECEIVE
 
 SHORT = 1 << 12  #: bytes that a caller may write. They fit into one record
 TURN_S = 0.02  #: how long a thread waits for another one's turn; a few of the interpreter's switch intervals

@@ -12,8 +12,8 @@ from typing import Any
 
 from tests.lab.lock_bench.measuring import allow_files
 from vsync.errors import VsyncError
-from vsync.ipc.framing import Decoder, encode
-from vsync.ipc.socket_channel import RECEIVE, hello
+from vsync.ipc.framing import RECEIVE, Decoder, encode
+from vsync.ipc.handshake import hello
 
 PATIENCE_S = 60.0
 

@@ -13,11 +13,11 @@ from tests.lab.lock_bench.load.crowd import request
 from tests.lab.lock_bench.measuring import allow_files
 from vsync.errors import VsyncError
 from vsync.helpers.clock import boot_us
-from vsync.ipc.framing import Decoder, encode
+from vsync.ipc.framing import RECEIVE, Decoder, encode
+from vsync.ipc.handshake import CONNECT_S, hello
 from vsync.ipc.remote.key_exchange import ClientContexts
 from vsync.ipc.remote.lease import Answer
 from vsync.ipc.remote.tls import client_context
-from vsync.ipc.socket_channel import CONNECT_S, RECEIVE, hello
 
 CONNECT_US = int(CONNECT_S * 1e6)  #: for the handshake, and again for the welcome
 TICK_US = 50_000

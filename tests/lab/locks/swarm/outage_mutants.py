@@ -106,7 +106,7 @@ OF_OUTAGES = (
         (Overdue.to_expire, "_YIELDING[mode]", "CONFLICTS[mode]"),
         (Overdue.hinders, "_YIELDING[mode]", "CONFLICTS[mode]")),
     Mutant("late: an overdue lock is listed", "OVERDUE",
-        (listing.look, "without_overdue(resource)", "resource")),
+        (listing.look, "without_overdue(resource, table.waits.overdue)", "resource")),
     Mutant("late: a break leaves an overdue lock", "OVERDUE",
         (Breaks._overdue, FIRST, "return []")),
     Mutant("late: a joiner starts the timers of parked locks again", "OVERDUE",
