@@ -217,7 +217,7 @@ def _is_in_doubt(settings: Settings, stored: StoredNode, config: str, names: Hos
         names.ask(address)
     if not may_be_elsewhere(settings.transport.listen, stored.own, names.resolve):
         return False
-    from vsync.cluster.management.inquiry import ask_nodes, runs_elsewhere
+    from vsync.cluster.management.member_calls import ask_nodes, runs_elsewhere
 
     is_clone = runs_elsewhere(stored, ask_nodes(stored, names.resolve(others)), names.resolve)
     state = HostState.CLONED if is_clone else HostState.RENUMBERED

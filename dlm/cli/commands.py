@@ -16,8 +16,8 @@ import click
 
 import dlm
 from dlm.cli import recipe_state
-from dlm.cli.hold_ages import HoldAges
 from dlm.cli.output import (
+    HoldAges,
     describe,
     fresh_option,
     in_space,

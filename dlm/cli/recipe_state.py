@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Any
 
 import dlm
-from dlm.cli.hold_ages import HoldAges
+from dlm.cli.output import HoldAges
 from dlm.client.session.flows import run
 from dlm.recipes import by_name
 from dlm.recipes.by_name import Named

@@ -42,7 +42,7 @@ TIMEOUT = 0x40000  #: of a cancel: the time-out of the request is over
 PERMIT = 0x80000  #: not in libdlm: the request waits for a permit (``dlm.table.grants.permits``)
 PARTY = 0x100000  #: not in libdlm: the request waits at a barrier (``dlm.table.grants.barriers``)
 NOTIFY = 0x1000000  #: not in libdlm: the session wants blocking callbacks (there a BAST function says so)
-CACHE = 0x2000000  #: not in libdlm: the client may keep the released lock (``dlm.table.grants.cached_locks``)
+CACHE = 0x2000000  #: not in libdlm: the client may keep the released lock (``dlm.table.grants.resource``)
 _FENCES = 26  #: four bits from here on: the number of fencing tokens to come with the grant, as a power of two
 MAX_FENCES = 1024
 

@@ -113,7 +113,7 @@ class Pin(NamedTuple):
 
 
 class Arrive(NamedTuple):
-    """ARRIVE: the request of a barrier's party (``dlm.table.barrier_messages``)."""
+    """ARRIVE: the request of a barrier's party (``dlm.table.table``)."""
 
     key: bytes
     session: int

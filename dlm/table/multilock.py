@@ -19,7 +19,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from dlm.protocol.modes import NOQUEUE
-from dlm.table.grants import blocking, cached_locks
+from dlm.table.grants import resource as blocking
+from dlm.table.grants import resource as cached_locks
 from dlm.table.grants.lock import Effect, EffectKind, Key, Lock, LockEffects, State, Step
 from dlm.table.grants.resource import Resource
 from dlm.table.messages import Kind, Op

@@ -14,12 +14,11 @@ from tests.waiting import until
 from vsync import ClusterKey, ConfigError, Timing, TransportError
 from vsync.config.file import load
 from vsync.helpers.clock import boot_us
-from vsync.transport.cluster_key import create_key_file
+from vsync.transport.cluster_key import Keys, create_key_file
 from vsync.transport.corosync import library
 from vsync.transport.corosync import transport as attendant
 from vsync.transport.corosync import transport as outbox
 from vsync.transport.corosync.transport import timer_advice
-from vsync.transport.key_change import Keys
 
 A, B, C = NODES
 

@@ -26,8 +26,8 @@ from vsync.errors import ConfigError, ProtocolError, RecordingError, SnapshotErr
 from vsync.ipc import server
 from vsync.ipc.channel import Channel
 from vsync.ipc.framing import Decoder, encode
-from vsync.replicas.importing import snapshot_file
-from vsync.replicas.importing.source import Imported
+from vsync.replicas import importing
+from vsync.replicas.importing import Imported
 from vsync.ring.state_record import StateRecord
 from vsync.runtime.storage import state_directory
 from vsync.runtime.storage.record_file import SLOT
@@ -223,14 +223,14 @@ class ReplicaSnapshots(Target):
     inputs, errors = 30_000, (SnapshotError,)
 
     def prepare(self):
-        self.sample = sample = b"".join(snapshot_file.exported("orders", "shop", (12, 1, 5), 1, [b"s"], [[b"w"]]))
+        self.sample = sample = b"".join(importing.exported("orders", "shop", (12, 1, 5), 1, [b"s"], [[b"w"]]))
         self.seeds = [sample[37 : 37 + int.from_bytes(sample[29:37])], packb(("orders", "", None)), b"\0" + sample]
 
     def take(self, data):
         body, path = len(data).to_bytes(8) + data + b"state", self.folder / "snapshot"
         sealed = self.sample[:29] + body + hashlib.sha256(self.sample[:25] + body).digest()
         path.write_bytes(data[1:] if data[:1] == b"\0" else sealed)
-        file = snapshot_file.read(str(path), with_state=True)
+        file = importing.read(str(path), with_state=True)
         if file is not None and file.position is not None:
             packb((file.rank, Imported.of(str(path), file).queued))
         return file is not None

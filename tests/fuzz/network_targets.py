@@ -29,11 +29,10 @@ from vsync.ring.state_record import StateRecord
 from vsync.runtime.overview import Overview
 from vsync.transport import redundant, udp
 from vsync.transport.bundles import BUNDLE_MAGIC, encode_bundle
-from vsync.transport.cluster_key import ClusterKey
+from vsync.transport.cluster_key import ClusterKey, Fingerprints, Keys, encode_notice
 from vsync.transport.config import TransportConfig
 from vsync.transport.corosync.transport import Envelopes
 from vsync.transport.datagrams import pieces
-from vsync.transport.key_change import Fingerprints, Keys, encode_notice
 from vsync.transport.link_monitor import LinkTiming
 from vsync.transport.node_facts import FactExchange, encode_facts
 from vsync.transport.udp_encryption import Decryptor, Encryptor

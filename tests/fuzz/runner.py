@@ -30,7 +30,7 @@ GUIDES = (
     "vsync.transport.redundant.RedundantLinks._link_frame", "vsync.runtime.storage.record_file",
     "vsync.runtime.storage.state_directory", "dlm.protocol.arguments", "dlm.table", "dlm.table.copies", "dlm.node",
     "vsync.store", "vsync.config", "vsync.types.timing", "vsync.transport.config", "vsync.transport.bundles",
-    "vsync.transport.key_change.decode_notice", "vsync.transport.udp.UdpTransport._take",
+    "vsync.transport.cluster_key.decode_notice", "vsync.transport.udp.UdpTransport._take",
     "vsync.transport.datagrams.pieces",
     "vsync.ipc.handshake.welcomed", "vsync.ipc.lease_page", "vsync.client.events", "dlm.protocol.idle_page",
     "dlm.recipes", "dlm.tooz_driver.encoding", "vsync.transport.node_facts.decode_facts",

@@ -16,7 +16,7 @@ from tests.live import all_commands
 from tests.live.all_commands import run
 from tests.timers import LiveCluster
 from tests.waiting import until
-from vsync.helpers.table_layout import width_of
+from vsync.helpers.text_table import width_of
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 

@@ -41,7 +41,7 @@ sys.exit(run(sys.argv[1:]))
 ASK_MEMBER = """
 from vsync.errors import RequestFailed
 from vsync.cluster.keystore.folder import Folder
-from vsync.cluster.management.inquiry import ask_nodes, call_as_node
+from vsync.cluster.management.member_calls import ask_nodes, call_as_node
 stored = Folder("node/state").read()
 listed = ask_nodes(stored, ["10.0.0.1:7410"])[0].node_list
 request = {"node": stored.node, "added": stored.node_list.added_in(stored.node), "after": listed.digest}

@@ -28,8 +28,8 @@ from vsync.cluster.keystore.backup import read_backup
 from vsync.cluster.keystore.folder import Folder
 from vsync.cluster.keystore.wishes import Wishes
 from vsync.cluster.seeds.disk import Disk
-from vsync.replicas.importing.snapshot_file import read as read_snapshot
-from vsync.replicas.importing.source import Source
+from vsync.replicas.importing import Source
+from vsync.replicas.importing import read as read_snapshot
 from vsync.ring.state_record import StateRecord
 from vsync.runtime.storage.state_directory import StateDirectory
 from vsync.types.views import ClusterConfig, Peer

@@ -23,7 +23,7 @@ from vsync.cluster.keystore.folder import Folder
 from vsync.cluster.management.certificates import invitation_secret, member_secret, pin_of
 from vsync.ipc.remote.key_list import read_key_list
 from vsync.quorum.policy import _name as cluster_id
-from vsync.replicas.importing.source import _marks
+from vsync.replicas.importing import _marks
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.udp_encryption import _aead
 from vsync.transport.zmq_auth import Curve

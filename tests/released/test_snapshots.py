@@ -11,8 +11,7 @@ from tests.released.old_program import old_program
 from tests.released.saved_tables import ENTRIES
 from tests.vsync.memory_nodes import Nodes
 from tests.vsync.replicas.importing.files import CLUSTER, END, EPOCH, batch, position, record
-from vsync.replicas.importing.snapshot_file import Snapshot, read
-from vsync.replicas.importing.source import _marks, proven_tail
+from vsync.replicas.importing import Snapshot, _marks, proven_tail, read
 
 FILES = [
     path

@@ -12,7 +12,7 @@ from tests.released.obstacles import waits
 from tests.released.old_program import Raised, old_program
 from tests.vsync.replicas.programs import Log
 from tests.waiting import until
-from vsync.replicas.importing.snapshot_file import read
+from vsync.replicas.importing import read
 
 pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing, pytest.mark.timeout(300)]
 

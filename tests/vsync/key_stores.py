@@ -9,8 +9,7 @@ from vsync.cluster.keystore.contents import Client, Invited, KeyStore
 from vsync.cluster.keystore.folder import StoredNode
 from vsync.cluster.management.own_node import Standing
 from vsync.quorum.due_votes import Due
-from vsync.transport.cluster_key import ClusterKey
-from vsync.transport.key_change import Keys
+from vsync.transport.cluster_key import ClusterKey, Keys
 from vsync.types.node_list import NodeList, Peer
 from vsync.types.settings import QuorumConfig, Settings
 from vsync.types.timing import Timing

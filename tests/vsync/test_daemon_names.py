@@ -15,7 +15,7 @@ from tests.vsync.cluster.seeds.loopback import SECRET
 from tests.waiting import until
 from vsync.client.probe import probe
 from vsync.cluster.keystore.folder import Folder
-from vsync.cluster.management.inquiry import ask_nodes
+from vsync.cluster.management.member_calls import ask_nodes
 from vsync.testing.local_cluster import free_ports
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
@@ -24,7 +24,7 @@ SITE = "import runpy; runpy.run_path({helper!r})['install']({names!r})\n"
 #: Every process here has all loopback addresses. This one is to behave like a different machine.
 ELSEWHERE = "import vsync.transport.address as module; module.is_local = lambda address: False\n"
 LOG_VERDICTS = """
-import os, vsync.cluster.management.inquiry as inquiry
+import os, vsync.cluster.management.member_calls as inquiry
 def logged(*arguments, real=inquiry.runs_elsewhere):
     os.write(2, f"elsewhere: {(verdict := real(*arguments))}\\n".encode())
     return verdict

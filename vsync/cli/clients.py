@@ -247,7 +247,7 @@ def _add_to_cluster(
 
 
 def _key_list(file: str) -> Path:
-    from vsync.config.remote import key_list_path
+    from vsync.config.file import key_list_path
     from vsync.config.table import Section
     from vsync.config.toml import read_toml
 

@@ -79,7 +79,7 @@ def export(name: str, file: str, url: str | None, as_json: bool) -> int:
     """
     from vsync.cluster.setup.place import writing
     from vsync.replicas.admin import export_state
-    from vsync.replicas.importing.snapshot_file import read
+    from vsync.replicas.importing import read
 
     target = Path(os.path.realpath(file))
     with writing(target):

@@ -11,35 +11,36 @@ The key store of a managed node goes before the file's keys. It also stands for 
 from __future__ import annotations
 
 import contextlib
+import glob
 import grp
 import os
 import pwd
 import re
 import shlex
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, fields, replace
 from pathlib import Path
 from typing import Any
 
 from vsync.cluster.keystore.folder import Folder, StoredNode
+from vsync.cluster.keystore.ports import client_address, join_address
 from vsync.cluster.lifecycle import Command, HostState, Names, refusal
-from vsync.config.adopted import default_client_port, name_in_paths
 from vsync.config.plugins import load_services, service_names
-from vsync.config.remote import read_remote
 from vsync.config.table import Section, meant
 from vsync.config.toml import read_toml
-from vsync.errors import ConfigError
+from vsync.errors import ConfigError, StateDirectoryError
 from vsync.helpers.pasted_keys import PASTED_KEY, is_pasted_key
+from vsync.helpers.url import host_and_port, host_text
 from vsync.services.groups.service import NAME_LIMIT
-from vsync.transport.cluster_key import load_key
+from vsync.transport.address import is_lost
+from vsync.transport.cluster_key import Keys, load_key
 from vsync.transport.config import NEEDS_KEY, TRANSPORTS, TransportConfig, check_addresses, check_key
-from vsync.transport.key_change import Keys
 from vsync.types.limits import STATE_SETTINGS
-from vsync.types.node_list import MAX_BYTES, MAX_NODE, MAX_VOTES, NodeList, parse_address
+from vsync.types.node_list import MAX_BYTES, MAX_NODE, MAX_VOTES, NodeList, Peer, parse_address
 from vsync.types.settings import ANSWER, ANSWERS, KEEP
 from vsync.types.settings import Settings as SharedSettings
 from vsync.types.timing import Timing, default_keep, limits_ms
-from vsync.types.views import POLICIES, ClusterConfig, Peer, QuorumConfig
+from vsync.types.views import POLICIES, ClusterConfig, QuorumConfig
 
 DEFAULT_CLUSTER = "vsync"
 DEFAULT_CONFIG = Path("/etc/vsync/vsyncd.toml")
@@ -687,3 +688,69 @@ def _named_like_host(root: Section, peers: tuple[Peer, ...]) -> Peer:
         why = f"{'Several are' if found else 'None is'} named like this host, {host!r}"
         root.fail("node", f"which of [[nodes]] is this node? {why}. Set name under [node], or use --node NAME")
     return found[0]
+
+
+# -- adopted ---------------------------------------------------------------------------------------------------
+# What the file of an adopted node leaves open once its ``[[nodes]]`` are deleted.
+
+
+def name_in_paths(state_dir: Path, cluster: object, named: str) -> str:
+    """Return what ``{node}`` stands for. ``named`` is the name or id that the user gave, if any.
+
+    The state directory was named after the node, which may differ from the host's present name. So it is found by
+    its key store.
+    """
+    host = os.uname().nodename.partition(".")[0]
+    usual = named or host
+    if "{node}" not in str(state_dir) or Folder(str(state_dir).replace("{node}", usual)).exists():
+        return usual
+    nodes = {name: stored for name, stored in _stored_nodes(str(state_dir)) if stored.cluster == cluster}
+    if named:
+        found = [name for name, stored in nodes.items() if str(stored.node) == named]
+    else:
+        like_host = [name for name in nodes if name.partition(".")[0].lower() == host.lower()]
+        found = like_host or [name for name, stored in nodes.items() if not all(map(is_lost, stored.own.addresses))]
+    return found[0] if len(found) == 1 else usual
+
+
+def default_client_port(own: str, peers: Iterable[Peer], transport: str) -> str:
+    """Return where remote clients are served without ``[remote] listen``: nowhere if a node needs that port."""
+    addresses = [address for peer in peers for address in peer.addresses]
+    needed = {*map(join_address, addresses), *(addresses if transport == "zmq" else ())}  # the TCP ports
+    return "" if client_address(own) in needed else client_address(own)
+
+
+def _stored_nodes(pattern: str) -> Iterator[tuple[str, StoredNode]]:
+    """Yield each value of ``{node}`` that leads to a key store. One that ends in .old is a former node's."""
+    first, *rest = map(re.escape, pattern.split("{node}"))
+    name_in = re.compile(f"{first}(?P<name>[^/]+){'(?P=name)'.join(rest)}")
+    for path in sorted(glob.glob(glob.escape(pattern).replace("{node}", "*"))):
+        if (found := name_in.fullmatch(path)) and not path.endswith(".old"):
+            with contextlib.suppress(StateDirectoryError):
+                if stored := Folder(path).read():
+                    yield found["name"], stored
+
+
+# -- remote ----------------------------------------------------------------------------------------------------
+# ``[remote]``: the port for programs on other hosts (docs/remote-clients.md).
+
+
+def read_remote(table: Section, default: str = "") -> dict[str, Any]:
+    """Return the checked table; nothing if ``listen`` or its ``default`` is empty. Raises ``ConfigError``."""
+    listen = table.text("listen", default=default)
+    options = {"keys": key_list_path(table), "timeout_ms": table.integer("timeout_ms", 1, 3_600_000, 4000)}
+    table.end()
+    try:
+        return {"listen": host_text(*host_and_port(listen)), **options} if listen else {}
+    except ValueError as e:
+        table.fail("listen", f"{e}; write an address like 0.0.0.0:7412")
+
+
+def key_list_path(table: Section) -> str:
+    """Return the absolute path of the key list. Raises ``ConfigError``."""
+    text = table.text("keys", default="clients.keys")
+    if "\0" in text:
+        table.fail("keys", "contains the character U+0000, which is not allowed in a path; remove it")
+    if is_pasted_key(text):
+        table.fail("keys", PASTED_KEY)
+    return os.path.abspath(os.path.join(os.path.dirname(table.file), os.path.expanduser(text)))

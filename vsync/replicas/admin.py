@@ -14,8 +14,7 @@ import msgpack
 from vsync.client.client import Client, Embedded, connect
 from vsync.errors import RequestFailed, SnapshotError
 from vsync.helpers.timeouts import countdown, seconds_to_wait
-from vsync.replicas.importing.snapshot_file import exported, read
-from vsync.replicas.importing.source import Imported
+from vsync.replicas.importing import Imported, exported, read
 from vsync.replicas.link import FIRST_PAUSE_S, FORMER_DAEMON, LONGEST_PAUSE_S, NOWHERE, Answer
 from vsync.replicas.upload import Contents, pieces_of
 from vsync.types.status.states import StateRow

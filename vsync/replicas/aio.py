@@ -19,7 +19,7 @@ from vsync.replicas.base import BaseReplica, result_of
 from vsync.replicas.driver.environment import Event, ProcessRuntime
 from vsync.replicas.driver.flows import Driver
 from vsync.replicas.driver.steps import Calls
-from vsync.replicas.importing.source import SnapshotPath
+from vsync.replicas.importing import SnapshotPath
 from vsync.replicas.link import Machine
 
 TURN_S = 0.005  #: after handling events for so long, the replica lets other tasks run

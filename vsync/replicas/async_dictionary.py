@@ -11,7 +11,7 @@ from vsync.client.session_groups import FINISH_S
 from vsync.replicas.aio import AsyncReplica
 from vsync.replicas.dictionary import BaseDict
 from vsync.replicas.entries import CLEAR, MISSING, Key, OnChange, Source, change
-from vsync.replicas.importing.source import SnapshotPath
+from vsync.replicas.importing import SnapshotPath
 
 
 class AsyncReplicatedDict(BaseDict):

@@ -10,7 +10,7 @@ from vsync.helpers.timeouts import seconds_to_wait
 from vsync.ipc.reply import Reply
 from vsync.replicas.driver.flows import Driver
 from vsync.replicas.driver.steps import Calls, Options, check_version, plain
-from vsync.replicas.importing.source import SnapshotPath
+from vsync.replicas.importing import SnapshotPath
 from vsync.replicas.link import Machine
 
 

@@ -25,7 +25,7 @@ from vsync.replicas.entries import (
     changes,
     update_arguments,
 )
-from vsync.replicas.importing.source import SnapshotPath
+from vsync.replicas.importing import SnapshotPath
 from vsync.replicas.replica import Joins, Replica
 
 

@@ -23,7 +23,7 @@ from vsync.client.membership import Membership
 from vsync.errors import NotConnected, NotMember, OutdatedMember, RequestFailed, StateLost, VsyncError
 from vsync.helpers.shapes import COUNT, either, unpacked
 from vsync.replicas.applier import REPORT, Applier
-from vsync.replicas.importing.source import Imported, Source, order_of
+from vsync.replicas.importing import Imported, Source, order_of
 from vsync.replicas.link import CONTENDED, NOWHERE, Answer, Asker, Link, Machine, Place, Rank, describe
 from vsync.replicas.own_calls import Call, Outbox
 from vsync.replicas.upload import Contents, Upload

@@ -14,7 +14,7 @@ from vsync.config.plugins import load_services
 from vsync.errors import VsyncError
 from vsync.helpers.text import one_line
 from vsync.runtime.reload import needs_restart
-from vsync.transport.key_change import Keys
+from vsync.transport.cluster_key import Keys
 from vsync.transport.node_facts import Facts
 
 LOOKS_PER_READ = 5  #: while all is well; a finding should go as soon as its cause has

@@ -6,9 +6,8 @@ from dataclasses import dataclass, field, replace
 
 from vsync.errors import ConfigError
 from vsync.transport.address import check_loopback, doubt_about, ip_version
-from vsync.transport.cluster_key import ClusterKey
+from vsync.transport.cluster_key import ClusterKey, Keys
 from vsync.transport.host_names import HostNames
-from vsync.transport.key_change import Keys
 from vsync.types.node_list import MAX_LINKS, parse_address
 from vsync.types.views import ClusterConfig
 

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Sequence
 from vsync.errors import ConfigError
 from vsync.helpers.clock import boot_us
 from vsync.transport.address import is_loopback
-from vsync.transport.key_change import Keys
+from vsync.transport.cluster_key import Keys
 from vsync.transport.redundant import RedundantLinks
 from vsync.transport.routes import Routes, Sockets
 from vsync.types.node_list import parse_address

@@ -11,10 +11,9 @@ import socket
 from array import array
 from collections.abc import Callable, Iterable, Mapping, Sequence
 
-from dlm.cli.run.descendants import adopt_orphans, descendants, kill_descendants, send
 from dlm.cli.run.guard_process import MESSAGE_LIMIT, GuardProcess, LocalLease, Report
 from dlm.cli.run.job import SIGNALS, kill_group, not_ignored, repeat_while
-from dlm.cli.run.processes import process, ready_descriptors
+from dlm.cli.run.processes import adopt_orphans, descendants, kill_descendants, process, ready_descriptors, send
 from dlm.cli.run.terminal import STOPS, Terminal
 
 REAP_S = 1.0  #: between looks for orphans that are not the command's; process 1 inherits them

@@ -15,9 +15,15 @@ from collections.abc import Iterable, Mapping, Sequence
 from enum import IntEnum
 from typing import Any, NamedTuple
 
-from dlm.cli.run.descendants import GUARD_NAME, adopt_orphans, kill_descendants
 from dlm.cli.run.job import OWN_FAILURE, kill_group, repeat_while
-from dlm.cli.run.processes import close_all_but, inherited_descriptors, ready_descriptors
+from dlm.cli.run.processes import (
+    GUARD_NAME,
+    adopt_orphans,
+    close_all_but,
+    inherited_descriptors,
+    kill_descendants,
+    ready_descriptors,
+)
 from dlm.cli.run.terminal import Terminal
 from vsync.helpers.clock import boot_us
 from vsync.ipc.lease_page import LeasePageError, LeasePageReader

@@ -16,15 +16,16 @@ import signal
 import socket
 import threading
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 
-from dlm.cli.run.hold_timer import HoldTimer
+from dlm.cli.run.guard_process import LOOK_US, MESSAGE_LIMIT, take_guard_name
 from dlm.cli.run.job import FIRST_PAUSE_S, OWN_FAILURE, SIGNALS, not_ignored, not_started, repeat_while, say
 from dlm.cli.run.processes import Process, all_processes, close_all_but, has_open, process
+from vsync.helpers.clock import boot_us
 
 FIRST_DESCRIPTOR = 10  #: scripts use the lower ones as they like
-MESSAGE_LIMIT = 1 << 16
+_MESSAGE_BYTES = 1 << 16
 
 
 class InPlaceJob:
@@ -126,7 +127,7 @@ class InPlaceJob:
 
 def _become(command: Sequence[str], line: socket.socket) -> int:
     """Wait for the lock and execute the command. If that fails return the exit code."""
-    message, connections, _, _ = socket.recv_fds(line, MESSAGE_LIMIT, 1)
+    message, connections, _, _ = socket.recv_fds(line, _MESSAGE_BYTES, 1)
     if not message:
         say("the process that waited for the lock has been killed")
         return OWN_FAILURE
@@ -152,3 +153,47 @@ def _kill(pid: int, number: int) -> bool:
     except OSError as error:
         return not isinstance(error, PermissionError)
     return True
+
+
+# -- hold timer ------------------------------------------------------------------------------------------------
+# The process that enforces ``--max-hold`` under ``--no-fork``, where there is no guard.
+#
+# The node frees the lock after the limit, whatever has become of ``dlm run``. So another process must kill the
+# command in time, even if ``dlm run`` is paused or has been killed.
+
+
+class HoldTimer:
+    """Make it while there is only one thread, because it forks. Raises ``OSError``.
+
+    The new process calls ``kill`` at the deadline. ``job_runs`` lets it exit earlier once it is an orphan.
+    """
+
+    def __init__(self, kill: Callable[[], None], job_runs: Callable[[], bool]) -> None:
+        reader, self._writer = os.pipe()
+        parent, self._pid = os.getpid(), os.fork()
+        if self._pid == 0:
+            try:
+                os.setpgid(0, 0)
+                take_guard_name()
+                close_all_but(reader)
+                if deadline := int(os.read(reader, MESSAGE_LIMIT) or 0):
+                    _wait_until(deadline, lambda: os.getppid() == parent or job_runs())
+                    kill()
+            finally:
+                os._exit(0)
+        os.close(reader)
+
+    def set(self, deadline: int) -> None:
+        """Set the deadline, by ``boot_us``. Call it once."""
+        os.write(self._writer, b"%d" % deadline)
+
+    def cancel(self) -> None:
+        """Kill the timer's process."""
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(self._pid, signal.SIGKILL)
+        os.waitpid(self._pid, 0)
+
+
+def _wait_until(deadline: int, is_needed: Callable[[], bool]) -> None:
+    while (rest := deadline - boot_us()) > 0 and is_needed():
+        time.sleep(min(rest, LOOK_US) / 1e6)

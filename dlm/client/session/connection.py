@@ -24,7 +24,7 @@ from dlm.client.session.flows import CANCEL_SCOPE, Cancellation, Driver, Flow
 from dlm.client.session.janitor import Note
 from dlm.client.session.keeping.keeper import Keeper
 from dlm.client.session.loss_log import LOCKS_LOG, SESSIONS_LOG, LossLog, is_enabled
-from dlm.client.session.owners.client_blocks import ClientBlocks
+from dlm.client.session.owners.callers import ClientBlocks
 from dlm.client.session.owners.surroundings import server_is_exiting, server_is_starting
 from dlm.client.session.session import Session
 from dlm.errors import ConfigError, NotConnected
@@ -33,7 +33,7 @@ from vsync.helpers.forked import close_in_child
 from vsync.ipc.portability import require_gil
 
 if TYPE_CHECKING:
-    from dlm.client.session.reporting.observer import Observer
+    from dlm.client.session.reporting import Observer
     from dlm.types.locks import LockReport
     from vsync.ipc.channel import Channel
 
@@ -158,7 +158,7 @@ class Connection(Dialer[Session]):
     def observe(self) -> Observer:
         """Return the observer. It is imported at the first use, so that other programs start no slower."""
         if self.observer is None:
-            from dlm.client.session.reporting.observer import Observer
+            from dlm.client.session.reporting import Observer
 
             new = Observer(self)
             self.observer = self.observer or new  # in one step

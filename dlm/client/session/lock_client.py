@@ -24,7 +24,7 @@ from dlm.client.session.deadline import (
 )
 from dlm.client.session.flows import Claims, Flow
 from dlm.client.session.handle import H
-from dlm.client.session.owners.client_blocks import ClientBlocks
+from dlm.client.session.owners.callers import ClientBlocks
 from dlm.client.session.owners.surroundings import server_is_exiting, server_is_starting
 from dlm.client.session.requests import LockRequest, WhenNoQuorum, acquire_plain, take_cached
 from dlm.client.session.session import Session

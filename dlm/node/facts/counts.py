@@ -49,8 +49,8 @@ class Counts:
     def ask(self, session: int, rid: int, key: bytes, amount: int | None, start: int, may_create: bool) -> None:
         """Add ``amount`` to a counter, or read it. Raises ``BadArgument``."""
         replica, who = self._replica, self._sessions[session].who
-        if replica.open and (refusal := access.refusal(replica, who, key)):
-            raise refusal
+        if replica.open and (refused := access.refusal(replica, who, key)):
+            raise refused
         if retry := self._why_not(key, amount is not None):
             self._host.reply(session, rid, {"retry": retry})
             return

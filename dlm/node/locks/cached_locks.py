@@ -5,7 +5,7 @@ looks at it. It does not ask the client, but reads the idle page (``dlm.protocol
 in use becomes an ordinary lock, which its client releases.
 
 On a private name that takes no message. On a shared name the other nodes hear the result as UNLOCK or IN_USE; until
-then ``dlm.table.grants.cached_locks`` applies.
+then ``dlm.table.grants.resource`` applies.
 """
 
 from __future__ import annotations

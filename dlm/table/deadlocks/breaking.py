@@ -19,7 +19,7 @@ from dlm.protocol.modes import COMPATIBLE
 from dlm.table.deadlocks.cycles import Graph, Holders, Node, Queued, cycle_through, find_cycle
 from dlm.table.deadlocks.wait_summaries import Summary, Targets
 from dlm.table.deadlocks.waits import MANY, WaitIndex
-from dlm.table.grants import cached_locks
+from dlm.table.grants import resource as cached_locks
 from dlm.table.grants.lock import Key, Lock, LockEffects, State, Step
 from dlm.table.grants.resource import Resource
 from dlm.table.multilock import Part, enter, keys_of, refuse_request

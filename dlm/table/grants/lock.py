@@ -147,7 +147,7 @@ class Lock:
         self.notified_mode = 0  #: the highest mode of its blocking callbacks since the last grant
         self.persistent = flags & PERSISTENT != 0  #: the lock outlives its session, as an orphan
         self.orphan = False  #: its session has ended
-        self.cached = False  #: its client may keep it without using it (``dlm.table.grants.cached_locks``)
+        self.cached = False  #: its client may keep it without using it (``dlm.table.grants.resource``)
         self.kept: Keeping | None = None
         self.wait_position = 0  #: the table's position when its wait began; 0 if only the master knows
         #: If it is a waiting member of a multi-lock: all names of that, sorted.

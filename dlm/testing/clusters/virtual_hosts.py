@@ -12,7 +12,7 @@ from vsync.config.plugins import load_services
 from vsync.core.core import Core
 from vsync.helpers.text import one_line
 from vsync.ring.outputs import LogEvent
-from vsync.runtime.loop.event_levels import DEBUG, EventLevels
+from vsync.runtime.loop.outputs import DEBUG, EventLevels
 from vsync.testing.observations import Noted
 from vsync.testing.virtual_node import Scheduler, VirtualNode
 from vsync.types.views import ClusterConfig

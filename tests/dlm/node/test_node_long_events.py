@@ -248,5 +248,5 @@ def test_one_pass_grants_in_the_order_of_the_definition(monkeypatch: pytest.Monk
                 yield names.resources[0].encode()
 
     fast = list(states())
-    monkeypatch.setattr("dlm.table.grants.noorder._grant_with_noorder", lambda *_: None)
+    monkeypatch.setattr("dlm.table.grants.resource._grant_with_noorder", lambda *_: None)
     assert list(states()) == fast

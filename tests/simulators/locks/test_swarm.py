@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from dlm.client.session.janitor import do
-from dlm.client.session.reporting.observer import Observer
+from dlm.client.session.reporting import Observer
 from dlm.node.requests.verbs import VERBS
 from dlm.protocol.arguments import FLAGS
 from dlm.protocol.modes import EX

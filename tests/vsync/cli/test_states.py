@@ -19,7 +19,7 @@ from tests.vsync.replicas.programs import Log, wait_for_checkpoint
 from tests.waiting import until
 from vsync.cli import run, states
 from vsync.replicas import admin
-from vsync.replicas.importing.snapshot_file import read
+from vsync.replicas.importing import read
 from vsync.services.states import quotas
 from vsync.transport.in_memory import MemoryHub
 from vsync.types.views import REPLICA_DATA

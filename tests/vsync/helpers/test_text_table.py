@@ -5,8 +5,7 @@ import sys
 
 import pytest
 
-from vsync.helpers.table_layout import width_of
-from vsync.helpers.text_table import show, show_all
+from vsync.helpers.text_table import show, show_all, width_of
 
 COLUMNS = ("NAME", "FENCE", "STATE", "WHY")
 ROWS = [("jobs/" + "x" * 80 + "/17", 2**63, "private", "word " * 9 + "end"), ("b", 1, "shared", None)]

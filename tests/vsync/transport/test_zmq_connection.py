@@ -19,9 +19,9 @@ from tests.vsync.transport.seals import KEY as OLD
 from tests.vsync.transport.seals import OTHER as NEW
 from vsync.helpers.clock import boot_us
 from vsync.transport import zmq_connection
+from vsync.transport.cluster_key import Keys
 from vsync.transport.config import TransportConfig
 from vsync.transport.factory import open_transport
-from vsync.transport.key_change import Keys
 
 SUCCEEDED, DISCONNECTED = (zmq.EVENT_HANDSHAKE_SUCCEEDED, 0), (zmq.EVENT_DISCONNECTED, 0)
 

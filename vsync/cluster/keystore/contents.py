@@ -12,8 +12,7 @@ import msgpack
 from vsync.cluster.keystore.autopilot import Autopilot, is_key
 from vsync.helpers.shapes import COUNT, either, unpacked
 from vsync.quorum.due_votes import Due, still_due
-from vsync.transport.cluster_key import ClusterKey
-from vsync.transport.key_change import Keys
+from vsync.transport.cluster_key import ClusterKey, Keys
 from vsync.types.node_list import DIGEST_BYTES, NodeList
 
 VERSION = 3  #: the newest; see ``KeyStore.version``

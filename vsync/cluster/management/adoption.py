@@ -17,7 +17,7 @@ from vsync.cluster.management.own_node import OwnNode, Standing
 from vsync.errors import RequestFailed
 from vsync.ipc.remote.key_changes import new_pem
 from vsync.ipc.remote.key_list import KeyList, read_key_list
-from vsync.transport.key_change import Keys
+from vsync.transport.cluster_key import Keys
 from vsync.types.node_list import ADOPTING
 
 

@@ -22,8 +22,7 @@ from vsync.cluster.keystore.folder import StoredNode
 from vsync.cluster.keystore.invitation import SECRET_BYTES
 from vsync.ipc.remote.key_changes import self_signed
 from vsync.ipc.remote.tls import load_own, new_context
-from vsync.transport.cluster_key import ClusterKey
-from vsync.transport.key_change import Keys
+from vsync.transport.cluster_key import ClusterKey, Keys
 
 if TYPE_CHECKING:  # cryptography 38, which Debian 12 has, lacks this name
     from cryptography.hazmat.primitives.asymmetric.types import CertificatePublicKeyTypes

@@ -29,8 +29,7 @@ from vsync.helpers.shapes import either, fits
 from vsync.ipc.framing import MAX_IPC_FRAME
 from vsync.ipc.remote.key_changes import certificate_of, check_new_key
 from vsync.ipc.remote.key_list import MAX_ID, ClientKey
-from vsync.transport.cluster_key import ClusterKey
-from vsync.transport.key_change import Keys
+from vsync.transport.cluster_key import ClusterKey, Keys
 from vsync.types.status.node import ConflictKind
 
 MAX_INVITATIONS = 200
@@ -288,7 +287,7 @@ def _client_list(standing: Standing, store: KeyStore) -> dict[str, Any]:
 
 
 # -- rotation --------------------------------------------------------------------------------------------------
-# ``vsync keys rotate``: the three steps of ``vsync.transport.key_change``, each a change of the key store.
+# ``vsync keys rotate``: the three steps of ``vsync.transport.cluster_key``, each a change of the key store.
 #
 # The key store shows which step is next, so any member can finish a rotation that another one began. But a node
 # that has been removed since may have the key of that rotation. So a command ends only when a key of its own has

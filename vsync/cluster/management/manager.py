@@ -17,11 +17,10 @@ from vsync.cluster.management.certificates import Roster, invitation_secret, mem
 from vsync.cluster.management.changes import PASSING, Changes, Draft
 from vsync.cluster.management.commands import Commands
 from vsync.cluster.management.conflict_board import ConflictBoard, is_kind
-from vsync.cluster.management.inquiry import process_id
 from vsync.cluster.management.invited_hosts import NOT_VALID, admit, invited
 from vsync.cluster.management.local_store import LocalStore
 from vsync.cluster.management.lookout import Lookout
-from vsync.cluster.management.member_calls import Members
+from vsync.cluster.management.member_calls import Members, process_id
 from vsync.cluster.management.messages import SEEKER_VERBS, Request
 from vsync.cluster.management.own_node import OwnNode, Standing
 from vsync.cluster.management.port import JoinPort

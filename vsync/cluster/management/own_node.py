@@ -13,7 +13,7 @@ from vsync.errors import RequestFailed, VsyncError
 from vsync.ipc.channel import Channel
 from vsync.quorum.policy import MemberFlags
 from vsync.ring.states import OPERATIONAL
-from vsync.transport.key_change import Keys
+from vsync.transport.cluster_key import Keys
 from vsync.transport.redundant import RedundantLinks
 from vsync.types.node_list import NodeList, Peer
 from vsync.types.settings import Settings

@@ -15,8 +15,7 @@ from vsync.cluster.management.autopilot.environment import Runtime
 from vsync.cluster.seeds import lookup
 from vsync.runtime.process import NodeProcess
 from vsync.runtime.thread import NodeThread
-from vsync.transport.cluster_key import ClusterKey
-from vsync.transport.key_change import Keys
+from vsync.transport.cluster_key import ClusterKey, Keys
 
 ID_BYTES = 16
 

@@ -8,10 +8,9 @@ from pathlib import Path
 from typing import Unpack
 
 from vsync.cluster.lifecycle import HostState
-from vsync.cluster.management.sightings import sight_all
+from vsync.cluster.management.lookout import sight_all
 from vsync.cluster.seeds.disk import Disk
-from vsync.cluster.setup.host_survey import Host, survey
-from vsync.cluster.setup.own_identity import node_of_file
+from vsync.cluster.setup.host_survey import Host, node_of_file, survey
 from vsync.cluster.setup.place import Place
 from vsync.cluster.setup.service import Daemon, last_line
 from vsync.config.addresses import is_local, port_in_use

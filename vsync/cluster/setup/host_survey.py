@@ -8,18 +8,18 @@ from itertools import chain
 
 from vsync.cluster.keystore.folder import StoredNode
 from vsync.cluster.lifecycle import Action, Command, HostState, Names, decide
-from vsync.cluster.management.inquiry import Answer, ask_nodes, runs_elsewhere
-from vsync.cluster.setup.own_identity import node_of_file
+from vsync.cluster.management.member_calls import Answer, ask_nodes, runs_elsewhere
 from vsync.cluster.setup.place import Place
 from vsync.cluster.setup.service import Daemon
-from vsync.config.addresses import is_local
-from vsync.config.file import listen_addresses
+from vsync.config.addresses import is_local, listening
+from vsync.config.file import listed_node, listen_addresses
+from vsync.errors import ConfigError
 from vsync.ring.membership.peers import names_successor
 from vsync.ring.state_record import StateRecord
 from vsync.runtime.storage.state_directory import record_of
 from vsync.transport.address import may_be_elsewhere
 from vsync.transport.host_names import HostNames
-from vsync.types.node_list import NodeList, Peer
+from vsync.types.node_list import NodeList, Peer, parse_address
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,3 +108,31 @@ def _state_of_node(place: Place, host: Host, stored: StoredNode, record: StateRe
     if not has_address:
         return HostState.RENUMBERED
     return HostState.MEMBER if is_running else HostState.STOPPED
+
+
+# -- own identity ----------------------------------------------------------------------------------------------
+# Which node this host is already.
+
+
+def node_of_file(place: Place) -> tuple[str, Peer] | None:
+    """Return cluster and node of a configuration that lists the nodes. Raises ``ConfigError``."""
+    return listed_node(str(place.config)) if place.config.exists() else None
+
+
+def own_listen(place: Place, listen: Sequence[str], addresses: Sequence[str]) -> tuple[str, ...]:
+    """Return ``[node] listen`` of the file, or else of the options. Raises ``ConfigError`` if they disagree."""
+    wanted = listening(listen, addresses)
+    in_file = listen_addresses(str(place.config)) if place.config.exists() else wanted
+    if wanted not in ((), in_file):
+        raise ConfigError(f"{place.config} already exists; set listen under [node] in that file, and omit --listen")
+    return in_file
+
+
+def check_unchanged(own: Peer, name: str, addresses: Sequence[str], option: str = "") -> None:
+    """Raise ``ConfigError`` if the options ask for another node than this one."""
+    spellings = {text for each in own.addresses for text in (each, each.rpartition(":")[0], parse_address(each)[0])}
+    if name not in ("", own.name) or not set(addresses) <= spellings:
+        raise ConfigError(
+            f"this host is already node {own.name} at {', '.join(own.addresses)}; omit --name and --address, or "
+            f"change them with vsync nodes set {own.name} --name NAME and vsync move --address ADDRESS{option}"
+        )

@@ -15,15 +15,13 @@ from vsync.cluster.keystore.folder import StoredNode
 from vsync.cluster.lifecycle import Action, Command, HostState, decide
 from vsync.cluster.management.adoption import first_store
 from vsync.cluster.setup import readiness
-from vsync.cluster.setup.host_survey import Host, survey
-from vsync.cluster.setup.own_identity import check_unchanged, own_listen
+from vsync.cluster.setup.host_survey import Host, check_unchanged, own_listen, survey
 from vsync.cluster.setup.place import Place
 from vsync.cluster.setup.service import Daemon
 from vsync.config import addresses
 from vsync.errors import ConfigError
 from vsync.transport.address import include_ipv4
-from vsync.transport.cluster_key import ClusterKey
-from vsync.transport.key_change import Keys
+from vsync.transport.cluster_key import ClusterKey, Keys
 from vsync.transport.refused_peers import USES_ZMQ
 from vsync.transport.udp_encryption import ENCRYPTED, PLAIN
 from vsync.types.node_list import NodeList, Peer, parse_address

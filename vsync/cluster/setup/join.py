@@ -12,8 +12,7 @@ from vsync.cluster.lifecycle import Action, Command, HostState, decide
 from vsync.cluster.management.changes import PASSING
 from vsync.cluster.management.port_calls import HandshakeFailed, call
 from vsync.cluster.setup import readiness
-from vsync.cluster.setup.host_survey import Host, survey
-from vsync.cluster.setup.own_identity import check_unchanged, node_of_file, own_listen
+from vsync.cluster.setup.host_survey import Host, check_unchanged, node_of_file, own_listen, survey
 from vsync.cluster.setup.place import Place
 from vsync.cluster.setup.service import Daemon
 from vsync.config import addresses

@@ -18,7 +18,7 @@ from vsync.client.client import Client, connect
 from vsync.client.events import View
 from vsync.cluster.lifecycle import Action, Command, HostState
 from vsync.cluster.management.changes import PASSING, persist
-from vsync.cluster.management.inquiry import call_as_node
+from vsync.cluster.management.member_calls import call_as_node
 from vsync.cluster.setup import readiness
 from vsync.cluster.setup.host_survey import Host, survey
 from vsync.cluster.setup.place import Place, writing

@@ -22,9 +22,8 @@ from typing import NamedTuple
 from vsync.cluster.keystore.folder import StoredNode
 from vsync.cluster.lifecycle import Command, HostState, refusal
 from vsync.cluster.management.changes import PATIENCE_S, persist
-from vsync.cluster.management.inquiry import ask_nodes, call_as_node, runs_elsewhere
-from vsync.cluster.setup.host_survey import Host, survey
-from vsync.cluster.setup.own_identity import node_of_file
+from vsync.cluster.management.member_calls import ask_nodes, call_as_node, runs_elsewhere
+from vsync.cluster.setup.host_survey import Host, node_of_file, survey
 from vsync.cluster.setup.place import Place, writing
 from vsync.cluster.setup.service import Daemon, NotReady, Status
 from vsync.config.addresses import check_local, check_ports, is_local, is_loopback, with_port

@@ -18,12 +18,11 @@ from vsync.cluster.keystore.folder import Folder, StoredNode
 from vsync.cluster.keystore.ports import client_address, join_address
 from vsync.cluster.lifecycle import Action, Command, HostState, decide
 from vsync.cluster.management.certificates import caller_context, is_of_seeker
-from vsync.cluster.management.inquiry import ask_nodes
+from vsync.cluster.management.member_calls import ask_nodes
 from vsync.cluster.seeds.lookup import resolve
 from vsync.cluster.setup import readiness
-from vsync.cluster.setup.host_survey import Host, survey
+from vsync.cluster.setup.host_survey import Host, own_listen, survey
 from vsync.cluster.setup.init import Wishes, check_nobody_calls, init
-from vsync.cluster.setup.own_identity import own_listen
 from vsync.cluster.setup.place import Place, writing
 from vsync.cluster.setup.service import Daemon
 from vsync.config import addresses
@@ -37,8 +36,7 @@ from vsync.ring.membership.admission import HIGHEST_LEAP, RING_MARGIN
 from vsync.ring.state_record import StateRecord
 from vsync.runtime.storage.state_directory import STORES, StateDirectory
 from vsync.store.copies import Copy, Stamp
-from vsync.transport.cluster_key import ClusterKey
-from vsync.transport.key_change import Keys
+from vsync.transport.cluster_key import ClusterKey, Keys
 from vsync.types.node_list import NodeList, Peer, parse_address
 from vsync.types.settings import Settings
 from vsync.types.views import RingId

@@ -16,8 +16,7 @@ from vsync.cluster.keystore.folder import StoredNode
 from vsync.cluster.keystore.join_secret import TAKEN_LITERALLY
 from vsync.cluster.keystore.wishes import Wishes
 from vsync.cluster.lifecycle import Action, Command, HostState
-from vsync.cluster.setup.host_survey import survey
-from vsync.cluster.setup.own_identity import check_unchanged, own_listen
+from vsync.cluster.setup.host_survey import check_unchanged, own_listen, survey
 from vsync.cluster.setup.place import Place
 from vsync.cluster.setup.service import Daemon, daemon_environment
 from vsync.config import addresses

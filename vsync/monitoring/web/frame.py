@@ -10,8 +10,8 @@ from dataclasses import dataclass
 from rich.text import Text
 
 from vsync.helpers.clock import boot_us
-from vsync.helpers.table_layout import Column, fit, lines
 from vsync.helpers.text import duration
+from vsync.helpers.text_table import Column, fit, lines
 from vsync.monitoring.web.cluster import Row
 
 PARTS = {"f": "findings", "w": "waits", "n": "nodes", "v": "views"}  #: by the key that shows one alone

@@ -28,7 +28,7 @@ from vsync.ipc.reply import Reply, Signal, wait_until
 from vsync.replicas.driver.environment import Event, Runtime
 from vsync.replicas.driver.replica_reports import answer_surveys
 from vsync.replicas.driver.succession import Succession
-from vsync.replicas.importing.source import SnapshotPath, Source
+from vsync.replicas.importing import SnapshotPath, Source
 from vsync.replicas.link import Machine, member_data
 from vsync.replicas.member import Member
 from vsync.replicas.own_calls import Call

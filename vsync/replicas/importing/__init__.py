@@ -1,3 +1,351 @@
 """The snapshot files of 0.6.0: ``file`` has their format, ``proof`` says whether one has all confirmed writes, and
 ``source`` finds the one to import. An import only reads them.
 """
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import os
+import re
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import chain
+from typing import Any, BinaryIO, NamedTuple
+
+import msgpack
+
+from vsync.errors import OutdatedMember, SnapshotError
+from vsync.helpers.shapes import COUNT, PAIR, either, unpacked
+from vsync.replicas.link import NOWHERE, Answer, Place, Rank
+from vsync.types.views import FILE_IDS
+
+# -- source ----------------------------------------------------------------------------------------------------
+# The files that ``snapshot`` names: one path, or a directory in which the workers of 0.6.0 had one each.
+#
+# In a directory they are called ``NAME-DIGEST.NUMBER.snapshot``. Beside each is ``PATH.lock``, which has the id by
+# which the nodes know the file.
+
+SnapshotPath = str | os.PathLike[str] | None
+
+
+class Imported(NamedTuple):
+    """The whole content of a file."""
+
+    path: str
+    rank: Rank
+    state: bytes
+    queued: Sequence[bytes]  #: the writes that its program had not applied yet
+    version: int
+
+    @classmethod
+    def of(cls, path: str, file: Snapshot, tail: int | None = None) -> Imported:
+        """Take so many batches of the tail, or all."""
+        assert file.position is not None
+        batches = [Batch(*batch) for batch in (*file.position.unsettled[3], *file.position.tail[:tail])]
+        version = max([file.position.version, *(batch.version for batch in batches)])
+        return cls(path, file.rank, file.state, [write for batch in batches for write in batch.writes], version)
+
+
+def order_of(rank: Rank, cluster: str) -> tuple[Any, ...]:
+    """Return what is higher for the better file. One from another cluster comes last."""
+    return rank[0] == cluster, tuple(rank[1]), rank[2]
+
+
+class Source:
+    """The methods read files, and raise ``SnapshotError`` and ``OutdatedMember``."""
+
+    def __init__(self, path: str | os.PathLike[str], name: str, version: int) -> None:
+        if not (text := os.fsdecode(path)):
+            raise ValueError("snapshot must be the path of a file or a directory, or None")
+        self._path, self._name, self._version = os.path.abspath(text), name, version
+        self.has_sign = False  #: Some file shows that the state has existed, even if it is corrupt.
+        self.ids: list[int] = []
+        self._heads: dict[str, Snapshot] = {}
+        self._corrupt: set[tuple[str, int]] = set()  # paths with the time of their last change
+        self.scan()
+
+    def scan(self) -> None:
+        """Read the heads again. A program of 0.6.0 may still have been saving."""
+        try:
+            paths = self._paths()
+            # An empty file without an id was made by ``mkstemp`` or ``touch``.
+            self.ids = [number for path in paths if (number := _id_of(path))]
+            found = [path for path in paths if os.path.exists(path) and (os.path.getsize(path) or _id_of(path))]
+            heads = {path: self._read(path, with_state=False) for path in found}
+        except SnapshotError:
+            raise
+        except OSError as error:
+            raise self._unreadable(error) from error
+        self.has_sign = bool(found)
+        self._heads = {path: head for path, head in heads.items() if head is not None and head.position is not None}
+
+    def rank(self) -> Rank | None:
+        """Return how new its newest intact file is, or ``None`` without a sign of a state."""
+        best = self.best("", lambda _: True)
+        return best.rank if best is not None else ("", NOWHERE, 0, False) if self.has_sign else None
+
+    def used(self) -> list[tuple[str, Place]]:
+        """Return where 0.6.0 has had this state, by cluster."""
+        return [head.rank[:2] for head in self._heads.values() if not head.rank[3]]
+
+    def proven(self, answer: Answer) -> Imported | None:
+        """Return a file that has all confirmed writes."""
+        cluster, record = answer["cluster"], answer["record"]
+        for path in self._newest_first(cluster):
+            file = None if proven_tail(self._heads[path], cluster, record) is None else self._whole(path)
+            if file is not None and (tail := proven_tail(file, cluster, record)) is not None:
+                return self._checked(Imported.of(path, file, tail))
+        return None
+
+    def best(self, cluster: str, is_wanted: Callable[[Rank], bool]) -> Imported | None:
+        """Return the newest intact file among those that are wanted."""
+        for path in self._newest_first(cluster):
+            if is_wanted(self._heads[path].rank) and (file := self._whole(path)):
+                return self._checked(Imported.of(path, file))
+        return None
+
+    def _newest_first(self, cluster: str) -> list[str]:
+        heads = self._heads
+        return sorted(
+            heads, key=lambda path: (order_of(heads[path].rank, cluster), not heads[path].is_used), reverse=True
+        )
+
+    def _paths(self) -> list[str]:
+        if not os.path.isdir(self._path):
+            return [os.path.realpath(self._path)]
+        # The digest separates names that differ only in case, in special characters, or near their end.
+        digest = hashlib.sha256(self._name.encode(errors="surrogatepass")).hexdigest()[:12]
+        stem = f"{re.sub(r'[^A-Za-z0-9_]', '_', self._name)[:64]}-{digest}"
+        own = re.compile(rf"({stem}\.[1-9][0-9]*\.snapshot)(\.lock)?")
+        return sorted(
+            {os.path.join(self._path, found[1]) for found in map(own.fullmatch, os.listdir(self._path)) if found}
+        )
+
+    def _whole(self, path: str) -> Snapshot | None:
+        try:
+            file = self._read(path, with_state=True)
+        except SnapshotError:
+            raise
+        except OSError as error:
+            raise self._unreadable(error) from error
+        if file is not None and file.name != self._name:
+            raise SnapshotError(f"the snapshot {path!r} belongs to the state {file.name!r}, not to {self._name!r}")
+        return file if file is not None and file.position is not None else None
+
+    def _read(self, path: str, with_state: bool) -> Snapshot | None:
+        version = path, os.stat(path).st_mtime_ns
+        file = None if version in self._corrupt else read(path, with_state)
+        if file is None:
+            self._corrupt.add(version)
+        return file
+
+    def _checked(self, file: Imported) -> Imported:
+        if file.version > self._version:
+            raise OutdatedMember(
+                f"the snapshot {file.path!r} of {self._name!r} contains writes of version {file.version}, so a "
+                f"program of version {self._version} cannot use it. Run version {file.version} or later"
+            )
+        return file
+
+    def _unreadable(self, error: OSError) -> SnapshotError:
+        return SnapshotError(
+            f"the snapshot {self._path!r} of {self._name!r} cannot be read: {error.strerror or error}"
+        )
+
+
+def _id_of(path: str) -> int:
+    with contextlib.suppress(FileNotFoundError), open(f"{path}.lock", "rb") as lock:
+        if len(number := lock.read(8)) == 8:
+            return FILE_IDS[int.from_bytes(number) % len(FILE_IDS)]
+    return 0
+
+
+# -- proof -----------------------------------------------------------------------------------------------------
+# Whether a snapshot file has every write that 0.6.0 has confirmed, by the nodes' record of its state.
+#
+# These are the proofs with which that release continued from a file. The record has the newest *epoch*, and upper
+# bounds for the places of the last write and the last change (``docs/design/replica-records.md``).
+
+_CLAIM = either((str, bytes), (str, bytes, int, int))  # generation, mark, and how far its verdicts reach
+
+
+def proven_tail(file: Snapshot, cluster: str, record: Answer) -> int | None:
+    """Return how many batches of the file's tail count, or ``None`` if it may lack writes."""
+    copy, epoch = file.position, tuple(record["epoch"])
+    if copy is None or file.is_used or file.cluster != cluster or epoch == NOWHERE or record["last_write"] is None:
+        return None
+    last_write = tuple(record["last_write"])
+    # A write in a later ring than the epoch's is the nodes' way of saying that they may have missed an epoch.
+    # Nodes that do not know the file's own ring were restored from a backup, so another file may be newer still.
+    if last_write[:2] > epoch[:2] or place_of(copy.seen)[:2] > epoch[:2]:
+        return None
+    if not copy.has_gap and max(epoch, tuple(record["last_claim"]))[:2] <= copy.epoch[:2]:
+        return len(copy.tail)  # it has followed the newest epoch to the end of its ring
+    is_settled = not copy.unsettled[2] and not any(Batch(*batch).writes for batch in copy.unsettled[3])
+    if _has_seen(copy, last_write) or (is_settled and _has_seen(copy, record["last_change"])):
+        return 0
+    try:  # nothing has changed since the newest epoch began, perhaps with an equal copy
+        shared = _marks(copy).index(unpacked(record["began_with"], _CLAIM)[1])
+    except ValueError:
+        return None
+    may_lack_verdict = last_write > epoch
+    return shared if not may_lack_verdict or (is_settled and shared == 0) else None
+
+
+def _has_seen(copy: Position, place: Sequence[int] | None) -> bool:
+    seen = place_of(copy.seen)[:3]
+    return place is not None and (tuple(place) < seen if copy.skipped else tuple(place) <= seen)
+
+
+def _marks(copy: Position) -> list[bytes]:
+    """Return what identifies the copy without its tail, and after each batch of that."""
+    marks = [copy.mark]
+    for batch in map(Batch._make, copy.tail):
+        following = hashlib.blake2b(marks[-1] + batch.seq.encode(), digest_size=16).digest()
+        marks.append(following if batch.writes else marks[-1])
+    return [mark + copy.verdicts[2] for mark in marks]
+
+
+# -- snapshot file ---------------------------------------------------------------------------------------------
+# The stored format *replica snapshot 1*, of the copies that members of 0.6.0 have saved, and of exports::
+#
+#     "vsync replica snapshot 1\n"
+#     "good" or "used"    overwritten in place, so the checksum omits it
+#     8 bytes             the length of the head, big-endian
+#     head                msgpack of (name of the state, cluster, ``Position`` or nil)
+#     state               what ``save`` returned
+#     32 bytes            SHA-256
+#
+# A file is *used* if its owner has run since, and has not saved again. One without a position has no state, and
+# only shows that its owner has had a copy.
+
+VERSION = 1
+EXPORTED = b"exported"  #: the mark of an export. Release 0.6.0 replaces it with its first write
+
+_TITLE = b"vsync replica snapshot %d\n" % VERSION
+_ANY_TITLE = re.compile(rb"vsync replica snapshot ([1-9][0-9]*)\n")
+_GOOD, _USED = b"good", b"used"
+_NUMBER_BYTES, _CHECKSUM_BYTES = 8, 32
+_PREFIX_BYTES = len(_TITLE) + len(_GOOD) + _NUMBER_BYTES
+_SEQ = re.compile(r"([0-9]+)\.([0-9a-f]+):([0-9]+)(?:\.([0-9]+))?")
+
+
+class Batch(NamedTuple):
+    """Writes of one member."""
+
+    sender: tuple[int, int]
+    seq: str  #: of its message
+    epoch: Place
+    writer: bytes
+    number: int
+    answered: int
+    writes: Sequence[bytes]
+    version: int
+
+
+class Position(NamedTuple):
+    """Where a copy stood in the history of its group."""
+
+    generation: str
+    epoch: Place  #: the place of the last claim that it has followed
+    seen: str  #: It has every write up to this message, without its tail.
+    has_gap: bool  #: It may have missed writes of its own epoch.
+    skipped: bool  #: The gap may begin between two messages with the position ``seen``.
+    version: int  #: the highest one among its writes
+    mark: bytes  #: a digest of the places of its writes
+    length: int  #: in batches
+    lengths: Any
+    writers: Any
+    verdicts: tuple[int, int, bytes, Any]  #: The third field is a digest of those that a write has raised.
+    #: Its last two fields: the writes that have raised without a verdict, and the batches that are queued.
+    unsettled: tuple[int, Any, Sequence[int], Sequence[Any]]
+    tail: Sequence[Any]  #: batches that came after a transitional view, so that they may or may not count
+
+
+class Snapshot(NamedTuple):
+    """A file that was read."""
+
+    name: str
+    cluster: str
+    is_used: bool
+    position: Position | None
+    state: bytes = b""
+
+    @property
+    def rank(self) -> Rank:
+        """How new it is."""
+        if self.position is None:
+            return "", (0, 0, 0), 0, False
+        return self.cluster, self.position.epoch, self.position.length, self.position.mark == EXPORTED
+
+
+def place_of(seq: str) -> tuple[int, int, int, int]:
+    """Return the place of a message in a form that can be compared."""
+    found = _SEQ.fullmatch(seq)
+    assert found is not None
+    return int(found[2], 16), int(found[1]), int(found[3]), int(found[4] or 0)
+
+
+def _is_seq(value: object) -> bool:
+    return type(value) is str and bool(_SEQ.fullmatch(value))
+
+
+_EPOCH = (COUNT, COUNT, COUNT)
+_BATCHES = [(PAIR, _is_seq, _EPOCH, bytes, int, int, [bytes], COUNT)]
+_POSITION = (
+    str, _EPOCH, _is_seq, bool, bool, COUNT, bytes, COUNT, tuple, tuple, (int, int, bytes, tuple),
+    (COUNT, tuple, [COUNT], _BATCHES), _BATCHES,
+)  # fmt: skip
+
+
+def read(path: str, with_state: bool) -> Snapshot | None:
+    """Return ``None`` if the file is corrupt. Only with the state is the checksum verified. Raises ``OSError``."""
+    if not os.path.isfile(path):
+        raise SnapshotError(f"the snapshot {path!r} is not a regular file")
+    with open(path, "rb") as file:
+        try:
+            return _parse(path, file, with_state)
+        except (ValueError, TypeError):
+            return None
+
+
+def _parse(path: str, file: BinaryIO, with_state: bool) -> Snapshot:
+    size, prefix = os.fstat(file.fileno()).st_size, file.read(_PREFIX_BYTES)
+    if (title := _ANY_TITLE.match(prefix)) and title[0] != _TITLE:
+        raise SnapshotError(
+            f"the snapshot {path!r} has format {int(title[1])}, which needs a newer release of vsync"
+        )
+    mark, length = prefix[len(_TITLE) : -_NUMBER_BYTES], prefix[-_NUMBER_BYTES:]
+    state_bytes = size - _PREFIX_BYTES - int.from_bytes(length) - _CHECKSUM_BYTES
+    if not title or mark not in (_GOOD, _USED) or state_bytes < 0:
+        raise ValueError("it is truncated, or not a snapshot")
+    head, state = file.read(int.from_bytes(length)), file.read(state_bytes if with_state else 0)
+    checksum = hashlib.sha256(_TITLE + length + head)
+    checksum.update(state)
+    if with_state and checksum.digest() != file.read():
+        raise ValueError("its checksum is wrong")
+    name, cluster, fields = unpacked(head, (str, str, either(None, _POSITION)))
+    return Snapshot(name, cluster, mark == _USED, fields and Position(*fields), state)
+
+
+def exported(
+    name: str, cluster: str, place: Place, version: int, state: Iterable[bytes], queued: Sequence[Sequence[bytes]]
+) -> Iterator[bytes]:
+    """Return the contents of a file with this state, followed by these batches of writes.
+
+    It is marked as used, so 0.6.0 continues from it only after ``resume``. With the present ring as its ``place``,
+    that release then prefers it to the files from before the import.
+    """
+    seq = f"{place[1]}.{place[0]:x}:{place[2]}"
+    # Release 0.6.0 cannot save a writer whose batches are all answered, so the number is above ``answered``.
+    batches = [Batch((0, 0), seq, place, b"", 1, 0, writes, 0) for writes in queued]
+    position = Position(
+        seq, place, seq, True, False, version, EXPORTED, len(batches), (), ((), (), 0), (0, 0, b"", ()),
+        (0, (), (), batches), (),
+    )  # fmt: skip
+    head, checksum = msgpack.packb((name, cluster, position)), hashlib.sha256(_TITLE)
+    yield _TITLE + _USED
+    for chunk in chain((len(head).to_bytes(_NUMBER_BYTES), head), state):
+        checksum.update(chunk)
+        yield chunk
+    yield checksum.digest()

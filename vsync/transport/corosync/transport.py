@@ -22,9 +22,9 @@ from vsync.helpers.logs import get_logger
 from vsync.helpers.shapes import unpacked
 from vsync.transport import Hosted
 from vsync.transport.bundles import Outgoing
+from vsync.transport.cluster_key import Keys
 from vsync.transport.config import TransportConfig
 from vsync.transport.corosync.library import Connection, Libraries, NotAdmitted, load
-from vsync.transport.key_change import Keys
 from vsync.transport.link_monitor import NEVER, LinkTiming
 from vsync.transport.redundant import BATCH, LINK_MAGIC, RedundantLinks
 from vsync.transport.udp_encryption import AuthenticationFailed, Decryptor, Encryptor, new_salt

@@ -87,7 +87,7 @@ def test_the_exit_code_is_known_where_children_came_ignored() -> None:
 def test_the_command_leaves_no_zombie() -> None:
     """Process 1 of a container may never reap one, and ``time`` counts only processes that were waited for."""
     adopter = (
-        "import os, subprocess, sys; from dlm.cli.run.descendants import adopt_orphans; "
+        "import os, subprocess, sys; from dlm.cli.run.processes import adopt_orphans; "
         "adopt_orphans(); subprocess.run(sys.argv[1:], check=True); os.wait()"
     )
     command = [sys.executable, "-c", adopter, sys.executable, str(PROGRAM), "job", "--", "true"]

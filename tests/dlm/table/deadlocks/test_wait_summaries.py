@@ -13,7 +13,7 @@ from dlm.protocol.modes import EX, HEADQUE, NL, PR
 from dlm.table import multilock
 from dlm.table.deadlocks import breaking
 from dlm.table.deadlocks.waits import MANY
-from dlm.table.grants import cached_locks
+from dlm.table.grants import resource as cached_locks
 from dlm.table.grants.conversions import convert
 from dlm.table.grants.lock import Lock
 from dlm.table.grants.resource import Resource

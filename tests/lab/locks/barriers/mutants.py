@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from dlm.node.locks.operations import Operations
 from dlm.node.locks.replies import Replies
 from dlm.node.restarts.saving import Saving
-from dlm.table import barrier_messages
+from dlm.table import table
 from dlm.table.copies import surviving_state
 from dlm.table.grants import barriers
 from dlm.table.grants.resource import Resource
@@ -46,7 +46,7 @@ MUTANTS = (
     Mutant("a party is sent beside a node of 0.6.0", "BARRIER-FORMER",
         (Operations._arrive, "replica.upgraded_view", "replica.primary")),
     Mutant("a party counts in a later view", "BARRIER-FORMER",
-        (barrier_messages.on_arrive, "if tuple(view) != table.ring:", "if False:")),
+        (table.on_arrive, "if tuple(view) != table.ring:", "if False:")),
     Mutant("parties still wait when a node of 0.6.0 joins", "BARRIER-FORMER",
         (surviving_state._enter, "yield from table.dismissing_parties(done.effects)", "pass")),
     Mutant("a saved table has waiting parties", "BARRIER-FORMER",

@@ -35,9 +35,9 @@ R = TypeVar("R")
 LEVELS = (logging.NOTSET, logging.NOTSET, logging.NOTSET, logging.WARNING, logging.INFO, logging.DEBUG)
 #: The real pauses would outlast most seeds.
 SHORT_POLLS = {
-    "dlm.client.session.reporting.observer.POLL_US": 50_000,
-    "dlm.client.session.reporting.observer.ALERT_POLL_US": 10_000,
-    "dlm.client.session.reporting.observer.LOCKS_PER_POLL": 3,
+    "dlm.client.session.reporting.POLL_US": 50_000,
+    "dlm.client.session.reporting.ALERT_POLL_US": 10_000,
+    "dlm.client.session.reporting.LOCKS_PER_POLL": 3,
 }
 #: The calls that are reported, and as what.
 CALLS = (

@@ -23,9 +23,8 @@ from vsync.cluster.management.own_node import ANSWER_S, OwnNode, Standing, stand
 from vsync.errors import RequestFailed
 from vsync.ipc.remote.key_watch import StoredLists
 from vsync.quorum.node_changes import Change
-from vsync.transport.cluster_key import ClusterKey
+from vsync.transport.cluster_key import ClusterKey, Keys
 from vsync.transport.config import TransportConfig
-from vsync.transport.key_change import Keys
 from vsync.types.node_list import NodeList
 from vsync.types.views import View
 

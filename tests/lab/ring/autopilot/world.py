@@ -17,8 +17,7 @@ from tests.lab.ring.simulator.plugin import Plugin
 from vsync.cluster.keystore.contents import KeyStore
 from vsync.cluster.keystore.folder import StoredNode
 from vsync.testing.virtual_node import Scheduler
-from vsync.transport.cluster_key import KEY_BYTES, ClusterKey
-from vsync.transport.key_change import Keys
+from vsync.transport.cluster_key import KEY_BYTES, ClusterKey, Keys
 
 if TYPE_CHECKING:
     from tests.lab.ring.autopilot.host import Host

@@ -28,8 +28,7 @@ from vsync.quorum.due_votes import next_vote, still_due
 from vsync.quorum.node_changes import Change
 from vsync.services.status import MANAGEMENT_VERBS
 from vsync.testing.evs_views import Violation
-from vsync.transport.cluster_key import KEY_BYTES, ClusterKey
-from vsync.transport.key_change import Keys
+from vsync.transport.cluster_key import KEY_BYTES, ClusterKey, Keys
 from vsync.types.node_list import ADOPTING, NodeList
 
 FIRST_RID = 1 << 21

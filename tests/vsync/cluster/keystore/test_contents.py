@@ -10,7 +10,7 @@ import pytest
 from tests.vsync.key_stores import FULL, KEY, OTHER_KEY, PEM, PLAIN, STORED, WITH_AUTOPILOT
 from vsync.cluster.keystore.autopilot import Autopilot
 from vsync.cluster.keystore.contents import KeyStore
-from vsync.transport.key_change import Keys
+from vsync.transport.cluster_key import Keys
 from vsync.types.node_list import DIGEST_BYTES
 
 UNREADABLE = "^the key store is not in a format that this release can read$"

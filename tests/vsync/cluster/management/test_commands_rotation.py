@@ -14,7 +14,7 @@ from vsync.cluster.management import own_node
 from vsync.cluster.management.commands import Rotation
 from vsync.cluster.management.own_node import Standing
 from vsync.errors import RequestFailed
-from vsync.transport.key_change import Keys, obstacle
+from vsync.transport.cluster_key import Keys, obstacle
 
 ALL, WITHOUT_3 = standing(managed_list(1, 1, 1)), standing(managed_list(1, 1, 1), 3)
 BEFORE = replace(FULL, keys=Keys(KEY))

@@ -17,7 +17,7 @@ from vsync.cluster.management.changes import PASSING
 from vsync.cluster.management.port_calls import HandshakeFailed, call
 from vsync.errors import NotConnected, RequestFailed
 from vsync.testing.local_cluster import free_ports
-from vsync.transport.key_change import Keys
+from vsync.transport.cluster_key import Keys
 
 LIMIT_S = 1.0
 ARGUMENTS = {"digest": bytes(16), "node": 1}

@@ -21,9 +21,8 @@ from vsync.cluster.seeds.environment import HostRuntime
 from vsync.config.file import Site, load_site
 from vsync.errors import RequestFailed
 from vsync.ipc.reply import Reply, run_blocking
-from vsync.transport.cluster_key import ClusterKey
+from vsync.transport.cluster_key import ClusterKey, Keys
 from vsync.transport.config import TransportConfig
-from vsync.transport.key_change import Keys
 from vsync.types.node_list import NodeList, Peer
 
 OWN, MEMBER = "127.0.0.1:7410", "127.0.0.2:7410"

@@ -14,7 +14,7 @@ from vsync import ClusterKey, NotConnected
 from vsync.cluster.management.certificates import caller_context, port_context
 from vsync.ipc.remote.key_list import read_key_list
 from vsync.ipc.remote.tls import client_context
-from vsync.transport.key_change import Keys
+from vsync.transport.cluster_key import Keys
 
 
 def shake_hands(key_list, key):

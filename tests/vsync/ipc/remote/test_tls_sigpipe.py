@@ -20,7 +20,7 @@ from vsync.ipc.remote.shared_tls import SharedTls
 from vsync.ipc.remote.tls import client_context
 from vsync.ipc.remote.tunnel import Tunnel
 from vsync.ipc.server import Server
-from vsync.transport.key_change import Keys
+from vsync.transport.cluster_key import Keys
 
 DAMAGED_RECORD = b"\x17\x03\x03\x00\x20" + bytes(32)
 

@@ -4,7 +4,7 @@ import hashlib
 
 import msgpack
 
-from vsync.replicas.importing.snapshot_file import Batch, Position
+from vsync.replicas.importing import Batch, Position
 
 CLUSTER, EPOCH, END = "test/1", (9, 1, 10), 1 << 62
 

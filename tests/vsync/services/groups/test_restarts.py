@@ -11,7 +11,7 @@ from tests.lab.ring.simulator.options import quiet
 from tests.lab.ring.simulator.plugin import Plugin
 from tests.mutation import fails_with, reverted
 from vsync.core.core import Core
-from vsync.replicas.importing.snapshot_file import place_of
+from vsync.replicas.importing import place_of
 from vsync.ring.state_record import StateRecord
 from vsync.service import Credentials
 from vsync.services.groups.epochs import END_OF_RING, Epoch, Epochs, _Record, has_write

@@ -14,11 +14,11 @@ from tests.vsync.transport.networks import network, settle
 from tests.vsync.transport.ports import free_ports
 from tests.vsync.transport.seals import KEY, OTHER
 from vsync.helpers.clock import boot_us
+from vsync.transport.cluster_key import Keys
 from vsync.transport.config import TransportConfig
 from vsync.transport.direct import messages
 from vsync.transport.direct.paths import DirectPaths
 from vsync.transport.factory import open_transport
-from vsync.transport.key_change import Keys
 from vsync.transport.redundant import RedundantLinks
 from vsync.transport.udp_encryption import AuthenticationFailed, Decryptor
 from vsync.transport.zmq import ZmqTransport

@@ -7,8 +7,7 @@ from vsync.cluster.keystore.contents import VERSION, KeyStore
 from vsync.cluster.management.autopilot import rules, votes
 from vsync.cluster.management.own_node import Standing
 from vsync.quorum.node_changes import Change, Situation, changed
-from vsync.transport.cluster_key import ClusterKey
-from vsync.transport.key_change import Keys
+from vsync.transport.cluster_key import ClusterKey, Keys
 from vsync.types.node_list import NodeList, Peer
 from vsync.types.settings import Settings
 

@@ -17,8 +17,7 @@ from vsync.cluster.management.autopilot.greetings import (
     encode,
     terms_of,
 )
-from vsync.transport.cluster_key import ClusterKey
-from vsync.transport.key_change import Keys
+from vsync.transport.cluster_key import ClusterKey, Keys
 from vsync.types.node_list import NodeList, Peer
 
 NODES = NodeList.of_file([Peer(1, "a", ("10.0.0.1:7410",)), Peer(2, "b", ("10.0.0.2:7410",))])

@@ -20,7 +20,7 @@ from vsync.cluster.management.changes import Draft
 from vsync.errors import RequestFailed
 from vsync.quorum.due_votes import Due, still_due
 from vsync.quorum.node_changes import Change
-from vsync.transport.key_change import Keys
+from vsync.transport.cluster_key import Keys
 from vsync.types.node_list import Peer
 
 

@@ -10,8 +10,7 @@ from vsync.cluster.keystore.contents import KeyStore
 from vsync.cluster.management.autopilot.greetings import Former, Newcomer, Running, Verdict, terms_of
 from vsync.cluster.management.autopilot.rules import entry_number
 from vsync.cluster.management.autopilot.seeker import Enter, Found, Own, Pledge, Run, Seeker, Store, Wait
-from vsync.transport.cluster_key import ClusterKey
-from vsync.transport.key_change import Keys
+from vsync.transport.cluster_key import ClusterKey, Keys
 from vsync.types.settings import Settings
 
 SECRET = ClusterKey.generate()

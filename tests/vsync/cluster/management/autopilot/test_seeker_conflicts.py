@@ -9,8 +9,7 @@ from vsync.cluster.keystore.contents import KeyStore
 from vsync.cluster.keystore.folder import StoredNode
 from vsync.cluster.management.autopilot.greetings import Running, Verdict
 from vsync.cluster.management.autopilot.seeker import Enter, Own, Pledge, Run, Seeker, Stop, Wait
-from vsync.transport.cluster_key import ClusterKey
-from vsync.transport.key_change import Keys
+from vsync.transport.cluster_key import ClusterKey, Keys
 from vsync.types.node_list import NodeList, Peer
 
 STORE = KeyStore(1, b"cluster", Keys(ClusterKey.generate()), "")

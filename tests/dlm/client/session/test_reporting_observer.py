@@ -6,9 +6,9 @@ import logging
 import pytest
 
 import dlm
+from dlm.client.session import reporting as observer
 from dlm.client.session.core.states import Attention
 from dlm.client.session.keeping.verdicts import LONG_WAIT_US
-from dlm.client.session.reporting import observer
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
 
 LONG_WAIT_S = LONG_WAIT_US / 1e6

@@ -17,9 +17,9 @@ from tests.vsync.transport.seals import LANE, give, opener, sealer
 from tests.vsync.transport.seals import OTHER as NEW
 from vsync.errors import ConfigError, TransportError
 from vsync.helpers.clock import boot_us
+from vsync.transport.cluster_key import Keys, obstacle
 from vsync.transport.config import TransportConfig
 from vsync.transport.factory import open_transport
-from vsync.transport.key_change import Keys, obstacle
 from vsync.transport.udp_encryption import AuthenticationFailed
 from vsync.types.views import Member
 from vsync.wire.frames import FrameType, cluster_tag, encode_header

@@ -1,7 +1,7 @@
 """A whole file of the format *replica snapshot 1*. Users have such files, so never change it."""
 
 from vsync.replicas.entries import Entries
-from vsync.replicas.importing.snapshot_file import Batch, read
+from vsync.replicas.importing import Batch, read
 
 #: The dictionary "orders" of the cluster "shop/1f", in which "next" is 42.
 SAMPLE = bytes.fromhex(

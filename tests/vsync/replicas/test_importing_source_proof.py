@@ -4,8 +4,7 @@ import msgpack
 import pytest
 
 from tests.vsync.replicas.importing.files import CLUSTER, END, EPOCH, batch, position, record
-from vsync.replicas.importing.snapshot_file import Snapshot
-from vsync.replicas.importing.source import _marks, proven_tail
+from vsync.replicas.importing import Snapshot, _marks, proven_tail
 
 TAIL = [batch(21, b"x"), batch(22, b"y")]
 NEXT = 10, 1, 5

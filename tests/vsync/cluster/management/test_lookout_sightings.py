@@ -8,9 +8,9 @@ import pytest
 
 from tests.vsync.key_stores import OTHER_KEY, PLAIN, STORED, managed_list
 from vsync.cluster.management import certificates
-from vsync.cluster.management.sightings import judge, sight
+from vsync.cluster.management.lookout import judge, sight
 from vsync.ipc.remote.key_changes import certificate_of, self_signed
-from vsync.transport.key_change import Keys
+from vsync.transport.cluster_key import Keys
 
 OURS = STORED._replace(store=replace(PLAIN, serial=5))
 ROTATED = replace(PLAIN, serial=8, keys=Keys(OTHER_KEY))

@@ -9,8 +9,7 @@ from contextlib import closing
 import pytest
 
 import dlm
-from dlm.client.session import loss_log
-from dlm.client.session.reporting import observer
+from dlm.client.session import loss_log, reporting
 from tests.waiting import until
 
 
@@ -80,7 +79,7 @@ def test_tasks_report_cancellations_errors_and_cached_locks(dlm_cluster):
 
 
 def test_a_callback_that_hangs_or_raises_does_not_stop_the_locks(dlm_cluster, caplog, monkeypatch):
-    monkeypatch.setattr(observer, "MAX_QUEUED", 3)
+    monkeypatch.setattr(reporting, "MAX_QUEUED", 3)
     locks, may_return = dlm_cluster.connect(), threading.Event()
     locks.on_report(lambda: may_return.wait() / 0)
     try:
@@ -113,7 +112,7 @@ def test_a_paused_daemon_is_logged_although_the_program_never_looks(dlm_daemons,
 
 def test_close_waits_for_the_report_that_is_being_delivered(dlm_cluster, monkeypatch):
     locks, has_begun, may_end, reports = dlm_cluster.connect(), threading.Event(), threading.Event(), []
-    monkeypatch.setattr(observer, "GRACE_S", 60)
+    monkeypatch.setattr(reporting, "GRACE_S", 60)
     locks.on_report(lambda report: (has_begun.set(), may_end.wait(), reports.append(report)))
     locks.acquire("r").release()
     has_begun.wait()
@@ -124,7 +123,7 @@ def test_close_waits_for_the_report_that_is_being_delivered(dlm_cluster, monkeyp
 
 def test_the_exit_delivers_what_the_worker_has_begun_and_the_rest(dlm_cluster, monkeypatch):
     locks, has_begun, may_end, reports = dlm_cluster.connect(), threading.Event(), threading.Event(), []
-    monkeypatch.setattr(observer, "GRACE_S", 60)
+    monkeypatch.setattr(reporting, "GRACE_S", 60)
     locks.on_report(lambda report: (has_begun.set(), may_end.wait(), reports.append(report)))
     locks.acquire("r").release()
     has_begun.wait()

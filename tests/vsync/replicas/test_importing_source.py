@@ -6,7 +6,7 @@ import pytest
 
 import vsync
 from tests.vsync.replicas.importing.files import CLUSTER, batch, position, record, save
-from vsync.replicas.importing.source import Source
+from vsync.replicas.importing import Source
 
 STEM = f"s-{hashlib.sha256(b's').hexdigest()[:12]}"
 

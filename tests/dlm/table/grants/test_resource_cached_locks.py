@@ -1,5 +1,5 @@
 """Cached locks in the table: a try waits until their node has looked at them, the search for deadlocks leaves them
-out until then, and each has a block of fence numbers for itself (dlm/table/grants/cached_locks.py, K14).
+out until then, and each has a block of fence numbers for itself (dlm/table/grants/resource.py, K14).
 """
 
 from __future__ import annotations
