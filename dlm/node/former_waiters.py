@@ -8,8 +8,7 @@ from __future__ import annotations
 
 from dlm.protocol.modes import EX, PERMIT
 from dlm.protocol.permits import Size, permit_name
-from dlm.table.grants.lock import Lock
-from dlm.table.grants.lock_counts import mask_of
+from dlm.table.grants.lock import Lock, mask_of
 from dlm.table.grants.resource import Resource
 from dlm.table.table import Table
 from vsync.types.status.recipes import gate_of

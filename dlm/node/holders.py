@@ -7,8 +7,7 @@ from dataclasses import replace
 from itertools import islice
 
 from dlm.protocol.modes import EX, NAMES, NONE
-from dlm.table.grants.lock import NOBODY, Key, Lock
-from dlm.table.grants.lock_counts import CONFLICTS, UNITS
+from dlm.table.grants.lock import CONFLICTS, NOBODY, UNITS, Key, Lock
 from dlm.table.messages import split_key
 from dlm.table.names.packing import contents
 from dlm.table.table import Table

@@ -5,8 +5,7 @@ from __future__ import annotations
 from dlm.protocol.modes import COMPATIBLE, NONE, NOQUEUE
 from dlm.table import multilock
 from dlm.table.grants import permits
-from dlm.table.grants.lock import NOBODY, State
-from dlm.table.grants.lock_counts import UNITS
+from dlm.table.grants.lock import NOBODY, UNITS, State
 from dlm.table.grants.resource import Resource
 from dlm.table.lockspaces import Spaces
 from dlm.table.names.directory import DirectoryEntry, Placement

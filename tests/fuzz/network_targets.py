@@ -40,7 +40,7 @@ from vsync.types.manual_membership import Proposal, Word
 from vsync.types.node_list import ADOPTING, NodeList
 from vsync.types.settings import Settings
 from vsync.types.views import Member, RingId
-from vsync.wire import call_frame, frames, membership_frames, report_frame, state_frame
+from vsync.wire import call_frame, frames, membership_frames, state_frame
 from vsync.wire.frames import HEADER_SIZE, FrameType, PacketFlag
 
 TAG = frames.cluster_tag(NAME)
@@ -75,7 +75,7 @@ DECODERS = {
     FrameType.CALL: call_frame.decode_call,
     FrameType.RECEIPT: frames.decode_receipt,
     FrameType.FORWARD: _forward,
-    FrameType.REPORT: report_frame.decode_report,
+    FrameType.REPORT: state_frame.decode_report,
     FrameType.STATE: state_frame.decode_state_frame,
 }
 
@@ -121,8 +121,8 @@ class Frames(Target):
         self.seeds.append(frames.encode_receipt(engine.headers[FrameType.RECEIPT], receipt))
         body = frames.pack_forwarded(engine.me.node, 3, [b"\x01a", b"\x01b"])
         self.seeds.append(frames.encode_forward(engine.headers[FrameType.FORWARD], engine.ring.id, 48, body))
-        report = report_frame.Report(0x1701, *engine.ring.id, 9, 8, True, False, "disk I/O error")
-        self.seeds.append(report_frame.encode_report(engine.headers[FrameType.REPORT], report))
+        report = state_frame.Report(0x1701, *engine.ring.id, 9, 8, True, False, "disk I/O error")
+        self.seeds.append(state_frame.encode_report(engine.headers[FrameType.REPORT], report))
         part = state_frame.Part(b"key", 1, 9, 0, 9, b"data")
         self.seeds.append(state_frame.encode_state_frame(engine.headers[FrameType.STATE], engine.ring.id, part))
 

@@ -23,8 +23,7 @@ from dlm.protocol.modes import (
 )
 from dlm.table.grants import resource as blocking
 from dlm.table.grants import resource as cached_locks
-from dlm.table.grants.lock import Effect, EffectKind, Key, Lock, LockEffects, State, Step
-from dlm.table.grants.lock_counts import UNITS
+from dlm.table.grants.lock import UNITS, Effect, EffectKind, Key, Lock, LockEffects, State, Step
 from dlm.table.grants.resource import Resource
 
 

@@ -13,8 +13,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from dlm.protocol.modes import IVVALBLK, VALNOTVALID
-from dlm.table.grants.lock import GRANTED, NOBODY, Effect, EffectKind, Keeping, Key, Lock, LockEffects, State
-from dlm.table.grants.lock_counts import UNITS
+from dlm.table.grants.lock import GRANTED, NOBODY, UNITS, Effect, EffectKind, Keeping, Key, Lock, LockEffects, State
 
 if TYPE_CHECKING:
     from dlm.table.grants.resource import Resource

@@ -11,8 +11,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from copy import copy
 
 from dlm.protocol.modes import EX, NL, PERMIT, PW
-from dlm.table.grants.lock import Lock
-from dlm.table.grants.lock_counts import CONFLICTS, UNITS, mask_of
+from dlm.table.grants.lock import CONFLICTS, UNITS, Lock, mask_of
 from dlm.table.grants.resource import Resource
 from vsync.types.status.recipes import gate_of
 

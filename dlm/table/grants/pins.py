@@ -13,8 +13,7 @@ from enum import IntEnum
 from typing import TYPE_CHECKING
 
 from dlm.protocol.modes import NL
-from dlm.table.grants.lock import NOBODY, Lock, State
-from dlm.table.grants.lock_counts import UNITS
+from dlm.table.grants.lock import NOBODY, UNITS, Lock, State
 
 if TYPE_CHECKING:
     from dlm.table.deadlocks.waits import WaitIndex

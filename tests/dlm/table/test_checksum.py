@@ -13,8 +13,7 @@ from dlm.table import checksum as checks
 from dlm.table import constants
 from dlm.table.checksum import MISSING, diverged
 from dlm.table.copies import state_transfer as transfer
-from dlm.table.grants.lock import Lock
-from dlm.table.grants.lock_counts import UNITS
+from dlm.table.grants.lock import UNITS, Lock
 from dlm.table.grants.resource import Resource
 from dlm.table.members import Membership
 from dlm.table.messages import Kind, decode, key_of

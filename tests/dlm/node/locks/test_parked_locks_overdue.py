@@ -15,8 +15,7 @@ from dlm.protocol.modes import CR, EX, NL, PR, PW
 from dlm.table.copies.outbox import Outbox
 from dlm.table.copies.table_copy import Replica
 from dlm.table.failures import Failures
-from dlm.table.grants.lock import NOBODY, Keeping, Lock, State
-from dlm.table.grants.lock_counts import UNITS
+from dlm.table.grants.lock import NOBODY, UNITS, Keeping, Lock, State
 from tests.dlm.keeping import KEEP_S, LEASE_S
 from tests.dlm.parking import dismiss, overdue, overdue_lock, parked_lock, until_overdue
 from tests.dlm.raw_sessions import Raw, secret, stable_stage

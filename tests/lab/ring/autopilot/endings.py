@@ -15,7 +15,7 @@ from tests.lab.ring.autopilot.host import Host
 from tests.lab.ring.autopilot.world import World
 from tests.lab.ring.simulator.host import SESSION
 from tests.lab.ring.simulator.options import SECOND
-from vsync.cluster.management.autopilot.votes import HANDOVER_MS
+from vsync.cluster.management.autopilot.duties import HANDOVER_MS
 from vsync.testing.evs_views import Violation
 
 _PATIENCE = 30 * SECOND

@@ -14,7 +14,7 @@ from tests.lab.ring.autopilot.plan import MOST_HOSTS
 from tests.lab.ring.autopilot.tasks import Process, Task, Thread
 from tests.lab.ring.autopilot.world import World
 from tests.lab.ring.simulator.options import SECOND
-from vsync.cluster.management.autopilot.votes import HANDOVER_MS
+from vsync.cluster.management.autopilot.duties import HANDOVER_MS
 
 _PORT = 7410
 _HANDOVER_STEPS = 4

@@ -11,7 +11,7 @@ from tests.lab.ring.autopilot.plan import MOST_HOSTS
 from tests.lab.ring.autopilot.tasks import Process, Task
 from tests.lab.ring.autopilot.world import World
 from tests.lab.ring.simulator.options import SECOND
-from vsync.cluster.management.autopilot.votes import HANDOVER_MS
+from vsync.cluster.management.autopilot.duties import HANDOVER_MS
 from vsync.testing.evs_views import Violation
 
 _ROLLED = 3  #: hosts in one rollout

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from tests.lab.ring.autopilot.disk import identities
 from vsync.cluster.keystore.autopilot import Identity
 from vsync.cluster.keystore.contents import KeyStore
-from vsync.cluster.management.autopilot.votes import HANDOVER_MS
+from vsync.cluster.management.autopilot.duties import HANDOVER_MS
 from vsync.testing.evs_views import Violation
 from vsync.testing.observations import Viewed
 from vsync.types.node_list import NodeList

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 from vsync.cluster.keystore.autopilot import Autopilot, Identity
 from vsync.cluster.keystore.contents import VERSION, KeyStore
-from vsync.cluster.management.autopilot import rules, votes
+from vsync.cluster.management.autopilot import duties, rules
 from vsync.cluster.management.own_node import Standing
 from vsync.quorum.node_changes import Change, Situation, changed
 from vsync.transport.cluster_key import ClusterKey, Keys
@@ -105,5 +105,5 @@ class Cluster:
 
     def step(self):
         self.store = self.store.updated(self.node_list)
-        vote = votes.next_change(self.standing, self.store, self.absences, self.now)
+        vote = duties.next_change(self.standing, self.store, self.absences, self.now)
         return self.apply(vote or rules.next_duty(self.standing, self.store, self.absences, self.now))

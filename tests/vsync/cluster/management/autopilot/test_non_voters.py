@@ -7,8 +7,8 @@ import pytest
 
 from tests.vsync.cluster.management.autopilot.cluster import AFTER_MS, Cluster, address
 from vsync.cluster.keystore.contents import VERSION, Invited, KeyStore
-from vsync.cluster.management.autopilot import non_voters, rules, votes
-from vsync.cluster.management.autopilot.votes import HANDOVER_MS
+from vsync.cluster.management.autopilot import duties, non_voters, rules
+from vsync.cluster.management.autopilot.duties import HANDOVER_MS
 from vsync.cluster.management.changes import Draft
 from vsync.cluster.management.invited_hosts import admit
 from vsync.errors import RequestFailed
@@ -46,7 +46,7 @@ def cluster(request):
 
 
 def test_it_does_not_stand_in_for_an_absent_voter(cluster):
-    assert votes.standbys(cluster.standing, cluster.store) == []
+    assert duties.standbys(cluster.standing, cluster.store) == []
     cluster.lose(1)
     cluster.wait(HANDOVER_MS)
     assert cluster.settle() == []

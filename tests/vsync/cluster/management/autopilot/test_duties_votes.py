@@ -6,8 +6,8 @@ from itertools import permutations
 import pytest
 
 from tests.vsync.cluster.management.autopilot.cluster import AFTER_MS, Cluster
-from vsync.cluster.management.autopilot import rules, votes
-from vsync.cluster.management.autopilot.votes import HANDOVER_MS
+from vsync.cluster.management.autopilot import duties, rules
+from vsync.cluster.management.autopilot.duties import HANDOVER_MS
 from vsync.cluster.management.changes import Draft
 from vsync.quorum.node_changes import Change
 
@@ -32,7 +32,7 @@ def voters_after(cluster, ms=HANDOVER_MS):
     cluster.wait(ms)
     cluster.settle()
     assert max(cluster.votes.values()) == 1
-    assert not votes.is_pending(cluster.standing, cluster.store)
+    assert not duties.is_pending(cluster.standing, cluster.store)
     return [node for node, count in cluster.votes.items() if count]
 
 
@@ -87,7 +87,7 @@ def test_no_vote_is_handed_over(obstacle):
 
 
 def test_only_the_first_readiness_waits_for_a_handover():
-    cluster, readiness = with_newcomer(), votes.Readiness(4)
+    cluster, readiness = with_newcomer(), duties.Readiness(4)
 
     def is_ready():
         named = replace(cluster.node_list, key_store=cluster.store.digest)
@@ -99,12 +99,12 @@ def test_only_the_first_readiness_waits_for_a_handover():
     assert [is_ready() for _ in iter(cluster.step, None)] == [False, False, False, True]
     cluster.lose(2)
     cluster.join(5)
-    assert votes.is_pending(cluster.standing, cluster.store)
+    assert duties.is_pending(cluster.standing, cluster.store)
     assert is_ready()
 
 
 def is_ready_after_start(cluster, node):
-    readiness, named = votes.Readiness(node), replace(cluster.node_list, key_store=cluster.store.digest)
+    readiness, named = duties.Readiness(node), replace(cluster.node_list, key_store=cluster.store.digest)
     readiness.observe(cluster.standing._replace(node_list=named), cluster.store)
     return not readiness.awaits_votes
 
@@ -141,7 +141,7 @@ def test_a_restarted_voter_is_not_ready_while_a_standby_still_votes_for_it():
 def test_a_handover_is_pending_while_a_voter_is_still_stopping():
     cluster = with_standbys()
     cluster.stopping = (1,)
-    assert votes.is_pending(cluster.standing, cluster.store)
+    assert duties.is_pending(cluster.standing, cluster.store)
 
 
 # ---------------------------------------------------------------- standbys
@@ -149,7 +149,7 @@ def test_a_handover_is_pending_while_a_voter_is_still_stopping():
 
 def test_the_loss_of_all_standbys_costs_no_vote():
     cluster = with_standbys()
-    assert votes.standbys(cluster.standing, cluster.store) == [4, 5, 6]
+    assert duties.standbys(cluster.standing, cluster.store) == [4, 5, 6]
     cluster.lose(4, 5, 6)
     assert voters_after(cluster) == [1, 2, 3]
     cluster.wait(AFTER_MS)
@@ -165,7 +165,7 @@ def test_a_standby_votes_only_while_the_voter_is_away(how):
         cluster.enter(at=1)
     cluster.processes[1] = 2
     assert voters_after(cluster, 0) == [1, 2, 3]
-    assert votes.standbys(cluster.standing, cluster.store) == [4, 5, 6]
+    assert duties.standbys(cluster.standing, cluster.store) == [4, 5, 6]
 
 
 @pytest.mark.parametrize("expect", [3, 5])
