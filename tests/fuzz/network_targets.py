@@ -27,12 +27,11 @@ from vsync.core.commit_entry import decode_payload
 from vsync.errors import FrameError
 from vsync.ring.state_record import StateRecord
 from vsync.runtime.overview import Overview
-from vsync.transport import redundant, udp
+from vsync.transport import redundant, udp, udp_pieces
 from vsync.transport.bundles import BUNDLE_MAGIC, encode_bundle
 from vsync.transport.cluster_key import ClusterKey, Fingerprints, Keys, encode_notice
 from vsync.transport.config import TransportConfig
 from vsync.transport.corosync.transport import Envelopes
-from vsync.transport.datagrams import pieces
 from vsync.transport.link_monitor import LinkTiming
 from vsync.transport.node_facts import FactExchange, encode_facts
 from vsync.transport.udp_encryption import Decryptor, Encryptor
@@ -40,7 +39,7 @@ from vsync.types.manual_membership import Proposal, Word
 from vsync.types.node_list import ADOPTING, NodeList
 from vsync.types.settings import Settings
 from vsync.types.views import Member, RingId
-from vsync.wire import call_frame, frames, membership_frames, state_frame
+from vsync.wire import call_frame, frames, membership_frames, store_frames
 from vsync.wire.frames import HEADER_SIZE, FrameType, PacketFlag
 
 TAG = frames.cluster_tag(NAME)
@@ -75,8 +74,8 @@ DECODERS = {
     FrameType.CALL: call_frame.decode_call,
     FrameType.RECEIPT: frames.decode_receipt,
     FrameType.FORWARD: _forward,
-    FrameType.REPORT: state_frame.decode_report,
-    FrameType.STATE: state_frame.decode_state_frame,
+    FrameType.REPORT: store_frames.decode_report,
+    FrameType.STATE: store_frames.decode_state_frame,
 }
 
 
@@ -121,10 +120,10 @@ class Frames(Target):
         self.seeds.append(frames.encode_receipt(engine.headers[FrameType.RECEIPT], receipt))
         body = frames.pack_forwarded(engine.me.node, 3, [b"\x01a", b"\x01b"])
         self.seeds.append(frames.encode_forward(engine.headers[FrameType.FORWARD], engine.ring.id, 48, body))
-        report = state_frame.Report(0x1701, *engine.ring.id, 9, 8, True, False, "disk I/O error")
-        self.seeds.append(state_frame.encode_report(engine.headers[FrameType.REPORT], report))
-        part = state_frame.Part(b"key", 1, 9, 0, 9, b"data")
-        self.seeds.append(state_frame.encode_state_frame(engine.headers[FrameType.STATE], engine.ring.id, part))
+        report = store_frames.Report(0x1701, *engine.ring.id, 9, 8, True, False, "disk I/O error")
+        self.seeds.append(store_frames.encode_report(engine.headers[FrameType.REPORT], report))
+        part = store_frames.Part(b"key", 1, 9, 0, 9, b"data")
+        self.seeds.append(store_frames.encode_state_frame(engine.headers[FrameType.STATE], engine.ring.id, part))
 
     def take(self, data):
         frames.claimed_sender(data)
@@ -156,17 +155,17 @@ class Pieces(Target):
     inputs, errors, msgpack_at = 100_000, (FrameError,), None
 
     def prepare(self):
-        split = [pieces.split(b"a large frame", number, 20) for number in range(6)]
+        split = [udp_pieces.split(b"a large frame", number, 20) for number in range(6)]
         series = split[0], split[0][::-1] * 2, [piece for row in zip(*split, strict=True) for piece in row]
         self.seeds = [b"".join(bytes([len(piece)]) + piece for piece in each) for each in series]
 
     def take(self, data):
-        reassembler, rest, completed = pieces.Reassembler(), data, 0
+        reassembler, rest, completed = udp_pieces.Reassembler(), data, 0
         while rest:
             piece, rest = rest[1 : 1 + rest[0]], rest[1 + rest[0] :]
             completed += len(reassembler.add(b"process", piece) or b"")
             assert completed + reassembler.stored_bytes < len(data) - len(rest)
-            assert len(reassembler._frames) <= pieces.MAX_INCOMPLETE
+            assert len(reassembler._frames) <= udp_pieces.MAX_INCOMPLETE
         return bool(completed)
 
 
@@ -266,7 +265,7 @@ class UdpFrames(Target):
         links.links._put_link_frame(2, 0, redundant._PONG, self.udp._challenge)
         self.answer = links.links.sent
         valid = *links.seeds, self.answer, udp._OUTDATED.pack(redundant.LINK_MAGIC, 9), story().frames[0]
-        valid += (*pieces.split(story().frames[0], 1, 1000), *pieces.split(self.answer, 2, 30))
+        valid += (*udp_pieces.split(story().frames[0], 1, 1000), *udp_pieces.split(self.answer, 2, 30))
         self.seeds = [bytes([proven]) + each for proven in (0, 1) for each in valid]
 
     def take(self, data):

@@ -31,7 +31,7 @@ GUIDES = (
     "vsync.runtime.storage.state_directory", "dlm.protocol.arguments", "dlm.table", "dlm.table.copies", "dlm.node",
     "vsync.store", "vsync.config", "vsync.types.timing", "vsync.transport.config", "vsync.transport.bundles",
     "vsync.transport.cluster_key.decode_notice", "vsync.transport.udp.UdpTransport._take",
-    "vsync.transport.datagrams.pieces",
+    "vsync.transport.udp_pieces",
     "vsync.ipc.handshake.welcomed", "vsync.ipc.lease_page", "vsync.client.events", "dlm.protocol.idle_page",
     "dlm.recipes", "dlm.tooz_driver.encoding", "vsync.transport.node_facts.decode_facts",
     "vsync.cluster.keystore", "vsync.cluster.management.messages", "vsync.cluster.management.invited_hosts",

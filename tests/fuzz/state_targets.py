@@ -23,7 +23,7 @@ from vsync.store.blocks import ReadBlock
 from vsync.store.copies import Copy
 from vsync.store.store import WriteRows
 from vsync.wire.frames import HEADER_SIZE, FrameType
-from vsync.wire.state_frame import Answer, Fetch, Part, Question, encode_state_frame
+from vsync.wire.store_frames import Answer, Fetch, Part, Question, encode_state_frame
 
 
 class Stored(Cluster):

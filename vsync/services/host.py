@@ -13,7 +13,7 @@ from vsync.services.groups import GroupService
 from vsync.store.store import Store
 from vsync.types.node_list import NodeList
 from vsync.types.views import ClusterConfig
-from vsync.wire.state_frame import StateFrame
+from vsync.wire.store_frames import StateFrame
 
 
 class NodeHost(Host, Protocol):

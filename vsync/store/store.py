@@ -18,7 +18,7 @@ from typing import Protocol
 from vsync.store.copies import Announcement, Copy, Stamp, all_store, announcements, is_quorum, without_disks
 from vsync.types.status.stores import StoreStatus
 from vsync.types.views import ClusterConfig, Member, View
-from vsync.wire.state_frame import MAX_PROBLEM, Report
+from vsync.wire.store_frames import MAX_PROBLEM, Report
 
 REPAIR_US = 100_000
 LISTEN_US = 2_000_000  #: how long a member that listens gets a report after each write

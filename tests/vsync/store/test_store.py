@@ -10,7 +10,7 @@ from vsync.store.copies import Copy, Stamp
 from vsync.store.store import LISTEN_US, REPAIR_US, STALL_US, Store
 from vsync.types.views import ClusterConfig, Member, Peer, RingId
 from vsync.wire.frames import HEADER_SIZE, pack
-from vsync.wire.state_frame import Report, decode_report, encode_report
+from vsync.wire.store_frames import Report, decode_report, encode_report
 
 PEERS = tuple(Peer(n, name, (f"127.0.0.1:{7000 + n}",), 1) for n, name in enumerate("abc", 1))
 

@@ -6,9 +6,9 @@ import pytest
 
 from vsync.transport.address import is_lost
 from vsync.transport.link_monitor import PeerLinks
-from vsync.transport.quality.sampling import PROOF, REPAIRED, SAMPLES, URGENT_US, LossMeter, SizeProbe
-from vsync.transport.quality.tcp import TcpConnection
+from vsync.transport.path_quality import PROOF, REPAIRED, SAMPLES, URGENT_US, LossMeter, SizeProbe
 from vsync.transport.udp_encryption import WINDOW, ReplayWindow
+from vsync.transport.zmq_tcp import TcpConnection
 
 SECOND = 1_000_000
 

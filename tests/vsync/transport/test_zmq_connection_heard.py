@@ -12,8 +12,8 @@ from vsync.helpers.clock import boot_us
 from vsync.transport.config import TransportConfig
 from vsync.transport.factory import open_transport
 from vsync.transport.link_monitor import NEVER
-from vsync.transport.quality.tcp import ATTEMPT_US, REST_US, SINGLE_US, OutageWatch
 from vsync.transport.zmq_connection import Connection
+from vsync.transport.zmq_tcp import ATTEMPT_US, REST_US, SINGLE_US, OutageWatch
 
 SECOND = 1_000_000
 

@@ -31,7 +31,7 @@ from vsync.store.blocks import Blocks, key_of, place_of
 from vsync.store.copies import DISKS_LOST, EMPTY, Stamp, announcements, choose, newest_usable, without_disks
 from vsync.store.store import Store
 from vsync.types.views import Member, RingId, View
-from vsync.wire.state_frame import Answer, Fetch, Part, Question, StateFrame
+from vsync.wire.store_frames import Answer, Fetch, Part, Question, StateFrame
 
 EARLY_BYTES = 32 << 20  #: of messages that wait for the catalog. Beyond that, a newer catalog is fetched
 FETCHED_BYTES = 4 << 20  #: of unwritten blocks, beyond which no more are fetched

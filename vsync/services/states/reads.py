@@ -12,7 +12,7 @@ from collections.abc import Callable
 
 from vsync.store.store import REPAIR_US, Store
 from vsync.types.views import View
-from vsync.wire.state_frame import Answer, Question, StateFrame
+from vsync.wire.store_frames import Answer, Question, StateFrame
 
 Action = Callable[[], None]
 

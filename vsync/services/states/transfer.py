@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 
 from vsync.store.store import REPAIR_US
-from vsync.wire.state_frame import Fetch, Part, StateFrame
+from vsync.wire.store_frames import Fetch, Part, StateFrame
 
 ROWS = b""  #: in place of a block's key
 AT_ONCE = 1  #: blocks. With more, both nodes work without a pause, and locks wait behind them.

@@ -28,7 +28,6 @@ from vsync.helpers.logs import get_logger
 from vsync.transport.address import Target, include_ipv4
 from vsync.transport.bundles import BUNDLE_MAGIC, decode_bundle, encode_bundle
 from vsync.transport.cluster_key import KEY_BYTES, ClusterKey
-from vsync.transport.datagrams.sockets import DatagramReader, open_socket
 from vsync.transport.direct import messages
 from vsync.transport.direct.messages import Offer
 from vsync.transport.direct.proof import PathProof, ping_number
@@ -42,6 +41,7 @@ from vsync.transport.udp_encryption import (
     Encryptor,
     new_salt,
 )
+from vsync.transport.udp_sockets import DatagramReader, open_socket
 from vsync.wire.frames import TOKEN
 
 _IP_HEADERS = 48

@@ -11,7 +11,7 @@ from tests.lab.ring.frame_faults import TYPE_AT
 from vsync.services.states.messages import TAG
 from vsync.testing.virtual_node import Scheduler
 from vsync.wire.frames import MAGIC, FrameType
-from vsync.wire.state_frame import decode_report
+from vsync.wire.store_frames import decode_report
 
 Link = tuple[int, int]  #: from which node to which
 QUEUE = 50  #: frames that a link keeps while it repeats the first one

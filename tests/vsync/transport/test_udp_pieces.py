@@ -13,8 +13,8 @@ from vsync.helpers.clock import boot_us
 from vsync.transport import udp
 from vsync.transport.address import is_lost
 from vsync.transport.config import TransportConfig
-from vsync.transport.datagrams.pieces import MAX_BYTES, MAX_INCOMPLETE, Reassembler, split
 from vsync.transport.udp_encryption import CHANNEL_AT
+from vsync.transport.udp_pieces import MAX_BYTES, MAX_INCOMPLETE, Reassembler, split
 from vsync.types.views import Member
 from vsync.wire.frames import FrameType, cluster_tag, encode_header
 

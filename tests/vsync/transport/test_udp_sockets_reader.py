@@ -1,6 +1,6 @@
 """A socket is read once for each poll, unless it has a backlog."""
 
-from vsync.transport.datagrams.sockets import SINGLE_READS, DatagramReader
+from vsync.transport.udp_sockets import SINGLE_READS, DatagramReader
 
 
 class Socket:
