@@ -1,10 +1,40 @@
-"""The nouns that every layer shares: members, ring ids, views, messages.
+"""The nouns that every layer shares: members, ring ids, views and positions.
 
-Time is an ``int`` of **microseconds** on the caller's boot-time clock in all pure layers, and an argument called
-``now``. Nothing here reads a clock.
+The ring gives each node one sequence of messages and views. Every change of the members appears in it twice::
 
-A *position* names one message inside one ring: ``packet_seq << 16 | index_in_packet``. Positions grow along the
-agreed order of their ring and are equal at every member.
+    regular view A, messages of A, transitional view, remaining messages of A, regular view B, messages of B, ...
+
+================ ===================================================================================================
+``Member``       one run of one node, identified by the node's id and its *incarnation*
+``RingId``       names a ring and its view: a ring number, and the *representative*, the member with the lowest id
+``View``         the members of a ring, their entries, and the quorum result
+``Entry``        what one member wrote into the *commit token*, which circulates before the view is installed
+``QuorumResult`` whether the view is *primary*, so that its members may act for the cluster
+``position``     names one message inside one ring: ``packet_seq << 16 | index_in_packet``
+================ ===================================================================================================
+
+Invariants
+----------
+1. Positions grow along the agreed order of their ring, and a position names the same message at every member.
+2. Members that move from one view to the next together have delivered the same messages in between. This is
+   *virtual synchrony*. The transitional view lists these members.
+3. All members of a view have the same entries. Whatever they compute from the entries alone is therefore agreed
+   without a further message, such as the quorum result, or whose copy of a service's state continues.
+4. A restarted node is a different member, because it has lost its memory. If it leaves and returns between two
+   views, the new view shows both events. Frames of an earlier process never affect a later one.
+
+Ring numbers
+------------
+A node stores a ring's number before it commits to that ring, so it never uses the number again. A node without
+stored state starts at the number of seconds since 2024, so that a replaced disk causes no repetition either. Ring
+numbers have 31 bits, because fencing tokens contain them. When an operator vouches for absent nodes, the ring skips
+3600 numbers. A larger margin would keep the numbers ahead of the clock for longer, which matters because a cluster
+that loses all disks relies on the clock. Sequence numbers of packets have 64 bits, and do not wrap.
+
+Time
+----
+In all pure layers, time is an ``int`` of **microseconds** on the caller's boot-time clock, and an argument called
+``now``. No pure module reads a clock, so a whole cluster can run under a virtual one.
 """
 
 from __future__ import annotations

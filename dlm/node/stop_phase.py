@@ -1,6 +1,9 @@
 """How far the graceful stop of a node has come, and which requests the node still accepts.
 
-``dlm.node.departure`` does the work of each phase, and reports the events. All other parts only ask::
+A node that simply exited would count as failed: the others would wait for its leases, and might fence it. A
+stopping node therefore lets its clients have their locks kept, closes its *handles*, which are the locks of its
+clients, and only then says *goodbye* in the ordered sequence. ``Departure`` does the work of each phase, and
+reports the events. All other parts only ask::
 
                 PREPARE            ANNOUNCE
     RUNNING ─────────────▶ ASKED ───────────▶ KEEPING
@@ -11,18 +14,37 @@
        └─────────────────────────────────────────┘                          └──────────────────────────┘
               LEAVE, without a keep time                                            NEED_GOODBYE
 
-* A stop cannot be undone. Only the goodbye is repeated, because a view may admit the node again.
-* ANNOUNCE and the closing of the handles wait in the backlog, in this order, so that they overtake no request.
-* From LEAVE on the node gives no lease, accepts no new lock, and closes its *handles*, the locks of its clients.
-* The *goodbye* lets the other members grant this node's locks immediately. So this node sends it only when each
-  holder's library has confirmed its loss, which takes milliseconds, or else when the last lease has expired.
+Invariants
+----------
+1. A stop cannot be undone. Only the goodbye is repeated, because a view may admit the node again.
+2. ANNOUNCE and the closing of the handles wait in the backlog, in this order, so that they overtake no request.
+3. From LEAVE on, the node gives no lease and accepts no new lock.
+4. The goodbye lets the other members grant this node's locks immediately. The node therefore sends it only when
+   each holder's library has confirmed its loss, or else when the last lease has expired.
 
-Two states are independent of the phase:
+How long a stop takes
+---------------------
+The node waits for its clients in KEEPING for at most ``PREPARE_LIMIT_US`` or one lease, whichever is longer
+(``GracefulStop``). After LEAVE, it has one lease plus 2 s to deal with its holders, its backlog and its replies. If
+that is not enough, it leaves without a goodbye, and the other nodes treat it as failed. An operator should
+therefore run ``vsync drain`` first if very many requests are waiting.
 
+Two states that are independent of the phase
+--------------------------------------------
 * A *drain* (``drained_by``). An operator begins and undoes it while the node runs. From ANNOUNCE on, the stop
   drains the node itself, permanently and also for NL locks. A stop without a keep time does not drain.
-* A *pause* (``Replica.paused``). It follows from the stops of all members (``restarts.full_stop``), so a node that
-  keeps running pauses too, and a view can resume it. It refuses no request, but defers the grants.
+* A *pause* (``Replica.paused``). It begins when the members that stay would have no quorum (``FullStop``, M15), so
+  a node that keeps running pauses too, and a view can resume it. It refuses no request, but defers the grants.
+  Paused members also take cached locks back, and tell their clients to have their locks kept. Remote clients do not
+  move, because no node would serve them for long.
+
+What a stopping node needs from the other members
+-------------------------------------------------
+* Each paused member reports when its clients are done, or when no lock has been kept for a lease. The stopping
+  nodes wait for all reports, and for each other's goodbye, because a node without one counts as failed.
+* A member that is still receiving the table cannot continue it. A stopping node therefore waits until all members
+  have the table, or, if a quorum stays, until one of the staying members has it. That also holds in a view that
+  forms while the node is already saying goodbye, for example with nodes that were quicker to restart.
 """
 
 from __future__ import annotations

@@ -1,23 +1,46 @@
 """Leases: how long lock handles are valid, and when grants may be answered after a failure.
 
-*Lease*: the handles of this node's clients stay valid for this long after a moment at which all members of the
-  primary ring had heard from the node. *Grace period*: a node that vanished without a goodbye may still have valid
-  leases for locks that nobody else knows of. Until they have certainly expired, requests are granted but not
-  answered. Time never changes the table.
+The table drops the locks of a vanished node with the view. That node may only be partitioned, and its clients may
+still be working. Two times, on different clocks, keep them apart from the next holders (K10)::
 
-The lease may change, and it may differ between nodes until they have agreed on their settings. So each member
-reports two numbers in its entry of the commit token (``LeaseReport``), and all have them with the view. Three rules
-prevent that a lock has two valid holders:
+    the vanished node   sends the token ├──────── lease ────────┤ its handles are invalid
+    any other member       last accepts the token ├──────── grace period ────────┤ it answers grants
 
-* **A node gives the agreed lease, or else the shortest one in its view.** So whoever was in a ring with a vanished
-  node only waits for its own lease: no lock of that ring is valid for longer.
-* **Locks from before the view are waited for by the longest lease that any member knows.** A node may come from a
-  ring whose members all had longer leases, and hang before it learns of the shorter one. The wait begins when the
-  view is installed, because all have left the earlier rings by then. Afterwards the longer lease is forgotten.
+The *lease* keeps the handles of this node's clients valid. It counts from when the node *sent* the token that has
+now returned, because all members have heard from the node since. A ring of one node renews its own lease. During
+the *grace period*, the table grants requests as usual, but the node does not answer them. It lasts a lease plus a
+margin for clocks that drift by 1 % (``stretched``), so the clocks need not be synchronized.
+
+Invariants
+----------
+1. When a member answers a grant, every lease under which an absent node may hold a conflicting lock has expired.
+2. Time never changes the table. It only decides when a handle is valid and when a reply may leave.
+3. The ``deadline`` moves only while the lease is ``running``: in a primary view in which the node's membership
+   continues. Any other view sets it to 0 immediately, which suspends the handles.
+4. A handle is valid only in the ``generation`` of its grant. The generation rises when the membership ends, so that
+   a later lease cannot revive a lost lock.
+
+When a grace period begins
+--------------------------
+* A member of the previous primary ring is absent without a goodbye (``left_primary``). A goodbye needs no wait,
+  because its sender has invalidated all its handles first.
+* This node was not in the ring whose state continues (``entered_primary``). It does not know when that ring last
+  had the token, so it counts from the view. It need not wait if all members of that ring come directly from it or
+  have said goodbye, and none of the members is still waiting.
+* The table starts empty, or remote clients may hold locks that the view does not continue (``wait_for_all``).
+
+Leases of different lengths
+---------------------------
+The lease may change, and it may differ between nodes until they have agreed on their settings. Each member
+reports two numbers in its entry of the commit token (``LeaseReport``, under the key ``ASIDE``). Three rules apply:
+
+* **A node gives the agreed lease, or else the shortest one in its view.** A node that was in a ring with the
+  vanished one then only has to wait for its own lease, because no lock of that ring is valid for longer.
+* **For locks from before the view, the members wait for the longest lease that any of them knows.** A node may come
+  from a ring whose members all had longer leases, and hang before it learns of the shorter one. The wait begins
+  when the view is installed, because all have left the earlier rings by then. Then the longer lease is forgotten.
 * **A node stores the longest lease that it knows.** After a restart it does not remember the ring, but it still
   reports that lease.
-
-The reports have a key of their own (``ASIDE``), beside the ``StateSummary``.
 """
 
 from __future__ import annotations

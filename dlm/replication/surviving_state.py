@@ -1,9 +1,46 @@
 """Which lock state continues after a view change, and what happens to it there.
 
-Both follow from the view event alone. Every member has written a *summary* of its state into its entry of the
-commit token. So all members come to the same decision with the view, before the first message in it is delivered,
-and without another message. No node trusts its own past: that it comes from a primary view does not mean that its
-state is the newest.
+Both follow from the view alone (K1). Every member has written a ``StateSummary`` into its entry of the commit
+token. All members therefore reach the same ``ViewDecision`` before the first message of the view is delivered, and
+without another message. No node trusts its own past: coming from a primary view does not make its state the newest.
+
+Invariants
+----------
+1. A state is identified by its last primary view and its position there (K2). The copies of one view are prefixes
+   of one history, so the longest one contains all others (K4).
+2. A state never continues if a member has stored a newer primary view, because a state that no member has may have
+   granted its locks again (K8). Views with a provisional table do not count, because they confirm nothing (M22).
+3. A node keeps its locks only if its membership continues (K5).
+
+Which table continues
+---------------------
+``decide_view`` takes the first of these that exists:
+
+1. The longest copy of the newest primary view that a member has in memory.
+2. The longest copy of that view that a member has saved at a graceful stop (M19). No membership continues, so only
+   its kept locks survive.
+3. A table without locks, which has the stored facts if there are any. It cannot know which locks are still held, so
+   all grants wait for them (M9). While a node is absent, it may be *provisional*, and yields to that node's copy.
+
+If the view is not ``chained``, too many nodes have lost their disks to prove that any copy is the newest, so only
+the third case applies. Under the policies ``two_node`` and ``none``, stored views do not prove which table is the
+newest either, so no saved table continues.
+
+What becomes of each member
+---------------------------
+============ ==================================== ================================================================
+``full``     has the state that continues         keeps its locks, and carries the table on (``primary_view``)
+``lagging``  has a prefix of that state           keeps its locks, and gets the missing messages from ``source``
+``restored`` has the saved table that continues   loads it, and begins a new membership
+any other    has nothing, or an overtaken state   begins a new membership, and receives the whole table (K15)
+============ ==================================== ================================================================
+
+The clients of a new membership are told that their locks are lost, unless they can resume them. That also happens
+to a lagging member if another view arrives before it has caught up. This costs locks only if two view changes occur
+within one exchange of messages, and never affects safety.
+
+A member that has completed the recovery of a view that then broke reports its state as if it had installed that
+view (K7, ``summary_if_installed``), because another member may have granted locks in it.
 """
 
 from __future__ import annotations
