@@ -24,7 +24,7 @@ Which table continues
 
 If the view is not ``chained``, too many nodes have lost their disks to prove that any copy is the newest, so only
 the third case applies. Under the policies ``two_node`` and ``none``, stored views do not prove which table is the
-newest either, so no saved table continues.
+newest either, so no saved table continues, unless the operator has set ``unsafe``.
 
 What becomes of each member
 ---------------------------
