@@ -52,12 +52,12 @@ def test_the_script_the_nightly_workflow_and_the_guide_have_the_same_groups():
     groups = listed("PARTS") + listed("OTHER_GROUPS")
     matrix = re.search(r"fromJSON(.*?)}}", (ROOT / ".github/workflows/ci.yml").read_text(), re.DOTALL)
     assert set(re.findall(r'"(\w+)"', matrix[1])) == {"gate", *groups} - {"platforms"}  # it needs cgroup v1
-    guide = (ROOT / "CONTRIBUTING.md").read_text()
+    guide = (ROOT / "docs/testing.md").read_text()
     assert [group for group in groups if f"\n| `{group}` |" not in guide] == []
 
 
 def test_the_guide_names_the_groups_for_every_package():
-    table = (ROOT / "CONTRIBUTING.md").read_text().partition("| A change to |")[2].partition("\n\n")[0]
+    table = (ROOT / "docs/testing.md").read_text().partition("| A change to |")[2].partition("\n\n")[0]
     named = {
         f"{package}/{name}"
         for package, names in re.findall(r"(vsync|dlm)/\{(.*?)\}", table)
