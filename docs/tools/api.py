@@ -1,4 +1,4 @@
-"""Which names and members are public. This module does not need Sphinx."""
+"""Which names and members are public."""
 
 from __future__ import annotations
 

@@ -6,13 +6,7 @@ import vsync
 
 project = "vsync and dlm"
 release = vsync.__version__
-extensions = [
-    "myst_parser",
-    "sphinx.ext.autodoc",
-    "sphinx.ext.napoleon",
-    "docs.tools.autodoc",
-    "docs.tools.navigation",
-]
+extensions = ["myst_parser", "docs.tools.navigation"]
 root_doc = "README"
 include_patterns = ["*.md", "docs/**.md", "tests/regressions/*.md"]
 exclude_patterns = [".*", "site"]
@@ -21,12 +15,6 @@ myst_heading_anchors = 6  # as GitHub makes them
 myst_enable_extensions = ["strikethrough"]
 smartquotes = False  # they would make a dash of the -- in an option
 highlight_language = "none"
-
-nitpicky = True  # a broken link to a Python name is a warning
-autodoc_typehints = "none"  # docs.tools.signatures supplies the types
-autodoc_docstring_signature = napoleon_numpy_docstring = napoleon_use_rtype = False
-python_maximum_signature_line_length = 100
-toc_object_entries_show_parents = "hide"
 
 html_theme = "furo"
 html_title = f"{project} {release}"

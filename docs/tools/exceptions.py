@@ -7,6 +7,7 @@ from collections.abc import Iterator
 import dlm
 import vsync
 from docs.tools.api import PUBLIC
+from docs.tools.api_pages import entry
 from docs.tools.text import codes
 
 #: The values of ``error.rule``. tests/repo/test_reference.py compares them with the source.
@@ -40,7 +41,7 @@ def blocks() -> Iterator[str]:
         tree = list(_tree(package, root))
         yield f"## `{package}`"
         yield "\n".join(f"{'  ' * depth}- `{name}`{_built_in_bases(PUBLIC[name])}" for name, depth in tree)
-        yield "\n".join(["```{api}", *(name for name, _ in tree), "```"])
+        yield from (entry(name, "exceptions.md") for name, _ in tree)
     yield "## Rules"
     yield (
         "The attribute `rule` of a `dlm.DLMError` is either empty or the id of the rule that the call violated.\n"

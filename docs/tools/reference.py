@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from functools import partial
 
-from docs.tools import codes, commands, exceptions, metrics, settings
+from docs.tools import api_pages, codes, commands, exceptions, metrics, settings
 from docs.tools.text import ROOT
 
 COMMAND = "python -m docs.tools.reference"
 FOLDER = ROOT / "docs/reference"
 PAGES: dict[str, Callable[[], Iterator[str]]] = {
+    **{name: partial(api_pages.blocks, name) for name in api_pages.PAGES},
     "exceptions.md": exceptions.blocks,
     "commands.md": commands.blocks,
     "settings.md": settings.blocks,

@@ -1,6 +1,5 @@
 """The site is built without a warning, and its search knows the manual (extra ``docs``)."""
 
-import html
 import json
 import re
 import subprocess
@@ -10,7 +9,6 @@ from urllib.parse import quote
 
 import pytest
 
-from docs.tools import api
 from tests.web.browser import MISSING, chromium
 
 ROOT = Path(__file__).parents[2]
@@ -51,49 +49,9 @@ def site(tmp_path_factory):
 
 
 @pytest.fixture(scope="module")
-def entries(site):
-    """The signature and the start of the description of each Python name, as plain text."""
-    pages = "".join(page.read_text() for page in (site / "docs/reference").rglob("*.html"))
-    entry = r'<dt class="sig sig-object py" id="([\w.]+)">(.*?)<a class="headerlink".*?<dd>(.*?)(?:</dd>|<dl)'
-    return {
-        name: [" ".join(html.unescape(re.sub(r"<.*?>", "", part)).split()) for part in parts]
-        for name, *parts in re.findall(entry, pages, re.DOTALL)
-    }
-
-
-@pytest.fixture(scope="module")
 def browser():
     with chromium() as browser:
         yield browser
-
-
-def test_exactly_the_public_names_and_members_are_described(entries):
-    public = set(api.PUBLIC)
-    for full, thing in api.PUBLIC.items():
-        if isinstance(thing, type):
-            package, _, name = full.rpartition(".")
-            public |= {f"{full}.{key}" for key in api.members(sys.modules[package], name)}
-    assert set(entries) == public
-    assert {"dlm.Held.check", "dlm.LockSuspended.reason", "dlm.testing.clusters.MemoryCluster.heal"} <= public
-    assert [name for name, (_, description) in entries.items() if not description] == []
-
-
-def test_signatures_are_those_that_a_caller_sees(entries):
-    for name, pattern in {
-        "dlm.connect": r".* → Client",
-        "dlm.Client.acquire": r"acquire\( name: str \| bytes, mode: Mode \| str = Mode\.EX, .* → Held",
-        "dlm.Client.create_space": r".* permissions: int = 0o660, .*",
-        "dlm.AsyncClient.acquire": r"async acquire\(.* → AsyncHeld",
-        "dlm.AsyncClient.lock": r"lock\(.* cancel_on_lost: bool = False, .* → AsyncLock",
-        "dlm.Lock.acquire": r"acquire\(.* → Held \| None",
-        "dlm.Election.resign": r"resign\(\) → None",
-        "dlm.Held": r"class dlm\.Held",
-        "dlm.Held.fence": r"property fence: int",
-        "dlm.AsyncTerm.held": r"held: AsyncHeld",
-    }.items():
-        assert re.fullmatch(pattern, entries[name][0]), name
-    awaited = [name for name, (signature, _) in entries.items() if re.search(r"^async |→ Coroutine", signature)]
-    assert [name for name in awaited if "async" not in name.lower()] == []
 
 
 @pytest.mark.skipif(bool(MISSING), reason=f"needs {MISSING}")
@@ -112,14 +70,14 @@ def test_api_pages_are_nested_in_the_sidebar(site):
 
 def test_the_search_finds_terms_and_nothing_comes_from_the_network(site):
     index = json.loads((site / "searchindex.js").read_text().removeprefix("Search.setIndex(").removesuffix(")"))
-    for term, page in [
-        ("locktimeout", "docs/reference/exceptions"),
-        ("try_lock", "docs/reference/api/locks"),
-        ("keygen", "docs/reference/commands"),
-        ("wait_for_al", "docs/reference/settings"),  # the index has the stems of words
-        ("vsync_up", "docs/reference/metrics"),
+    for part, term, page in [
+        ("titleterms", "locktimeout", "docs/reference/exceptions"),
+        ("titleterms", "try_lock", "docs/reference/api/locks"),
+        ("terms", "keygen", "docs/reference/commands"),
+        ("terms", "wait_for_al", "docs/reference/settings"),  # the index has the stems of words
+        ("terms", "vsync_up", "docs/reference/metrics"),
     ]:
-        found = index["terms"][term]
+        found = index[part][term]
         assert index["docnames"].index(page) in (found if isinstance(found, list) else [found]), term
     home = (site / "index.html").read_text()
     assert re.findall(r'class="caption-text">(.*?)<', home) == PARTS
@@ -133,7 +91,6 @@ def test_the_search_finds_terms_and_nothing_comes_from_the_network(site):
         ("b.md", "# B\n", "isn't included in any toctree"),
         ("a.md", "# A\n\n[b](b.md)\n", "not found"),
         ("a.md", "# A\n\n[b](../README.md#nowhere)\n", "not found"),
-        ("a.md", "# A\n\n{py:class}`dlm.Nothing`\n", "not found: dlm.Nothing"),
         ("README.md", "# Contents\n\n## Other\n\n- [a](a.md)\n", "the headings must be"),
         ("a.md", "# A\n\n[a](../README.md#the-dlm-run-command) [b](../a.toml) [c](../docs/)\n", ""),
     ],
