@@ -87,8 +87,10 @@ def _type(annotation: Any, namespace: Mapping[str, Any], owner: type) -> str:
     """Return an annotation from a module's ``namespace``, with its aliases and type variables resolved."""
 
     def text(it: Any) -> str:
-        if isinstance(it, str | ForwardRef):  # dlm has what modules import only for type checkers
-            return text(eval(getattr(it, "__forward_arg__", it), {**vars(dlm), **namespace, "Self": owner}))
+        if isinstance(it, ForwardRef):
+            return text(it.__forward_arg__)
+        if isinstance(it, str):  # dlm has what modules import only for type checkers
+            return text(eval(it, {**vars(dlm), **namespace, "Self": owner}))
         if isinstance(it, list):
             return f"[{', '.join(map(text, it))}]"
         if isinstance(it, TypeVar | ParamSpec):
