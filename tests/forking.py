@@ -37,7 +37,8 @@ MODULES = (
 )
 SCRIPTS = ("vsync", "dlm", "vsyncd")
 PRELOADED_PACKAGES = (
-    "vsync.cli", "vsync.monitoring.health", "vsync.cluster.setup", "vsync.cluster.management", "vsync.transport", "vsync.ipc", "dlm.cli",
+    "vsync.cli", "vsync.monitoring.health", "vsync.cluster.setup", "vsync.cluster.management", "vsync.transport",
+    "vsync.ipc", "dlm.cli",
 )  # fmt: skip
 STARTS_A_DAEMON = {"init", "join", "restore", "move", "up"}
 REAL_STARTS = 4  #: a server pays off only in an environment that is used more often than this

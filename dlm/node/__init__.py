@@ -18,7 +18,7 @@ The path of a request for a lock. Most requests take the left branch at each for
       │                                 │ event via ordered_inputs   │
     LockNode._apply_plain             LockNode.ordered               │
       ├─────────────────────────────────┘                            │
-    Replica.apply ─▶ Table.apply ─▶ LockNode.outcomes              thin.lock or Resource.lock
+    Replica.apply ─▶ Table.apply ─▶ LockNode.outcomes              packing.lock or Resource.lock
       ├──────────────────────────────────────────────────────────────┘
     Replies.outcome
       ├──────────────────────────────────────────────────────────────┐ nothing to wait for
@@ -36,7 +36,7 @@ Each part imports only those above it:
 ``stop_phase``      how far a graceful stop has come, and which requests are still accepted
 ``jobs``            runs long work in the background, a little in each turn
 ``locks/``          handles, operations, replies, private names, cached locks, and how locks end
-``facts/``          storing job records, counters and lockspaces; who may use them; counting
+``facts``           storing job records, counters and lockspaces; who may use them; counting
 ``failures/``       recovery and node fencing
 ``lockspaces/``     who may use which lockspace
 ``inspection/``     lists, questions to other nodes, recordings
@@ -47,8 +47,7 @@ Each part imports only those above it:
 ``transitions``     takes the table into the next view: continuing, catching up, joining or freezing
 ``ordered_inputs``  views and messages that wait while the table is busy
 ``departure``       the work in each phase of a graceful stop, up to the goodbye
-``announcements``   what the node writes into the commit token
 ``requests/``       a function for each verb
-``service``         what the ring calls
+``service``         what the ring calls, and what the node writes into the commit token
 ==================  ===========================================================================================
 """

@@ -1,7 +1,7 @@
 """What a name means to people: a lock, or a recipe whose locks have names that are derived from its own.
 
-Commands, test clusters and ``break_lock`` all resolve names here. ``vsync.types.status.recipes`` tells a recipe's lock
-from a plain one with a similar name.
+Commands, test clusters and ``break_lock`` all resolve names here. ``vsync.types.status.recipes`` tells a recipe's
+lock from a plain one with a similar name.
 """
 
 from __future__ import annotations

@@ -5,7 +5,7 @@ upgraded node by node, so nodes of two releases share a ring. To change a value,
 the new one once all members know it, or raise the lock service's ``rule_version`` (``vsync.service``): then old and
 new nodes form no ring, and users must stop the whole cluster to upgrade it.
 
-Read them as ``protocol.NAME`` at each use, so that the simulator can shrink them for all nodes of a run.
+Read them as ``constants.NAME`` at each use, so that the simulator can shrink them for all nodes of a run.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The thread that makes the asynchronous calls of a coordinator, in their order."""
+"""The members and leaders of groups, and the thread that makes these calls of a coordinator in their order."""
 
 from __future__ import annotations
 

@@ -12,8 +12,8 @@ A late reply needs proof that the lockspace has had ``answer = "stable"`` ever s
 *watermark* for that, which is not part of the table: the highest fencing token that had been issued when a
 lockspace last became stable. It is copied with the table, and a node that gets none takes the highest token so far.
 
-The holder runs the library's own rules (``dlm.client.session.core.states``). To remove one, the model gives them a wrong
-fact.
+The holder runs the library's own rules (``dlm.client.session.core.states``). To remove one, the model gives them a
+wrong fact.
 
 The model takes the worst case where that saves states: members always have a whole lease, and the holder reads each
 lease at once. It leaves out clock drift, several names, and how the ring agrees on a view.

@@ -23,17 +23,16 @@ from tests.fuzz.target import Target
 
 #: Functions whose branches guide the search. None of them may branch on a clock, or runs would not repeat.
 GUIDES = (
-    "vsync.wire", "vsync.ring", "vsync.quorum", "vsync.services", "vsync.core.commit_entry", "vsync.types.node_list",
-    "vsync.core.flight_recorder", "vsync.types.settings", "vsync.helpers.shapes", "vsync.ipc.framing.Decoder.next",
-    "vsync.ipc.framing._decoded", "vsync.ipc.channel", "vsync.ipc.server.Server._frame",
-    "vsync.transport.udp_encryption", "vsync.transport.cluster_key",
+    "vsync.wire", "vsync.ring", "vsync.quorum", "vsync.services", "vsync.core.commit_entry",
+    "vsync.types.node_list", "vsync.core.flight_recorder", "vsync.types.settings", "vsync.helpers.shapes",
+    "vsync.ipc.framing.Decoder.next", "vsync.ipc.framing._decoded", "vsync.ipc.channel",
+    "vsync.ipc.server.Server._frame", "vsync.transport.udp_encryption", "vsync.transport.cluster_key",
     "vsync.transport.redundant.RedundantLinks._link_frame", "vsync.runtime.storage.record_file",
     "vsync.runtime.storage.state_directory", "dlm.protocol.arguments", "dlm.table", "dlm.table.copies", "dlm.node",
     "vsync.store", "vsync.config", "vsync.types.timing", "vsync.transport.config", "vsync.transport.bundles",
     "vsync.transport.cluster_key.decode_notice", "vsync.transport.udp.UdpTransport._take",
-    "vsync.transport.udp_pieces",
-    "vsync.ipc.handshake.welcomed", "vsync.ipc.lease_page", "vsync.client.events", "dlm.protocol.idle_page",
-    "dlm.recipes", "dlm.tooz_driver.encoding", "vsync.transport.node_facts.decode_facts",
+    "vsync.transport.udp_pieces", "vsync.ipc.handshake.welcomed", "vsync.ipc.lease_page", "vsync.client.events",
+    "dlm.protocol.idle_page", "dlm.recipes", "dlm.tooz_driver.encoding", "vsync.transport.node_facts.decode_facts",
     "vsync.cluster.keystore", "vsync.cluster.management.messages", "vsync.cluster.management.invited_hosts",
     "vsync.cluster.management.certificates.is_ahead", "vsync.cluster.management.certificates.pin_shown",
     "vsync.cluster.management.certificates.roster_shown",

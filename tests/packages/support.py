@@ -42,7 +42,8 @@ for package in sys.argv[1:]:
             if path.name != "__main__.py":
                 print(importlib.import_module(name).__name__)
         except ModuleNotFoundError as error:
-            extras = {"pytest_dlm": "pytest", "dlm.tooz_driver": "tooz", "vsync.monitoring.metrics": "prometheus_client"}
+            extras = {"pytest_dlm": "pytest", "dlm.tooz_driver": "tooz",
+                      "vsync.monitoring.metrics": "prometheus_client"}
             if error.name != extras.get(".".join(name.split(".")[:2])):
                 raise
 """

@@ -12,74 +12,37 @@ import pytest
 
 ROOT = Path(__file__).parents[2]
 
-#: What each package may import of its own distribution, besides itself. ``base``: the other files at the top.
-BASE = "base"
+#: The layers of each distribution, from the bottom. A module belongs to the longest name that contains it.
 VSYNC = (
-    "errors", "helpers", "status", BASE, "formats", "wire", "quorum", "store", "service", "health",
-    "ring", "services", "core", "transport", "keystore", "config", "ipc", "client", "replication",
-    "management", "runtime", "config_check", "daemon",
-    "metrics", "web", "testing", "demo", "install", "setup", "report", "cli",
+    "errors", "helpers", "types", "formats", "wire", "quorum", "store", "service", "monitoring.health", "ring",
+    "services", "core", "transport", "cluster.lifecycle", "cluster.keystore", "config", "ipc", "client", "replicas",
+    "cluster.management", "runtime", "cluster.seeds", "runtime.node", "daemon", "testing", "monitoring",
+    "cluster.install", "cluster.setup", "cluster", "cli",
 )  # fmt: skip
-MAY_IMPORT = {
-    "vsync": {package: set(VSYNC[:place]) for place, package in enumerate(VSYNC)},
-    # A node never loads what programs use, and a program never loads the lock table.
-    "dlm": {
-        "modes": set(),
-        "types": {"modes"},
-        "errors": {"modes", "types"},
-        "arguments": {"modes"},
-        "passage": set(),
-        "idle_page": set(),
-        "restart_limits": set(),
-        "keep_secrets": {"arguments"},
-        "permits": set(),
-        "table": {"modes", "arguments", "passage", "permits"},
-        "replication": {"modes", "arguments", "table"},
-        "node": {
-            "modes",
-            "passage",
-            "idle_page",
-            "restart_limits",
-            "keep_secrets",
-            "permits",
-            "types",
-            "arguments",
-            "table",
-            "replication",
-        },
-        "plugin": {"node"},
-        "session": {
-            "modes",
-            "idle_page",
-            "restart_limits",
-            "keep_secrets",
-            "permits",
-            "types",
-            "errors",
-            "arguments",
-        },
-        "recipes": {"modes", "passage", "permits", "types", "errors", "arguments", "session"},
-        "client": {"modes", "types", "errors", "arguments", "session", "recipes"},
-        "aio": {"modes", "types", "errors", "arguments", "session", "recipes", "client"},
-        "tooz_driver": {"types", "errors", "arguments", "session", "recipes", "client"},
-        "libdlm": {"modes", "types", "errors", "arguments", "session", "client"},
-    },
-}
-#: These stand on top of everything else, and everything may be imported there.
-TOP = {"testing", "cli", "demo"}
+#: A node never loads what programs use, and a program never loads the lock table.
+DLM_NODE = ("protocol", "types", "table", "table.copies", "node", "plugin")
+DLM_CLIENT = (
+    "protocol", "types", "errors", "client.session", "recipes", "client", "client.aio", "aio", "libdlm",
+    "tooz_driver",
+)  # fmt: skip
+DLM_TOP = ("monitoring", "testing", "cli")
+
+
+def below(*orders: tuple[str, ...]) -> dict[str, set[str]]:
+    return {name: set(order[:place]) for order in orders for place, name in enumerate(order)}
+
+
+#: What each layer may import of its own distribution, besides itself.
+MAY_IMPORT = {"vsync": below(VSYNC), "dlm": below((*DLM_NODE, *DLM_CLIENT, *DLM_TOP), DLM_NODE, DLM_CLIENT)}
 
 #: No socket, clock, randomness, thread, file or process: the same inputs always give the same outputs.
 PURE = (
-    "vsync.wire", "vsync.quorum", "vsync.store", "vsync.ring", "vsync.services", "vsync.core", "vsync.config.table",
-    "vsync.errors", "vsync.types.node_list", "vsync.service", "vsync.types.settings", "vsync.helpers.text", "vsync.types.timing",
-    "vsync.types.views", "vsync.types.limits", "vsync.helpers.shapes", "vsync.types.manual_membership", "vsync.monitoring.health",
-    "vsync.types.status", "vsync.helpers.lately", "vsync.transport.path_quality", "vsync.transport.path_quality",
-    "vsync.transport.udp_pieces", "vsync.helpers.shared_words",
-    "vsync.ipc.remote.handshakes", "vsync.types.presets", "vsync.formats",
-    "dlm.protocol.idle_page", "dlm.protocol.restart_limits", "dlm.protocol.keep_secrets", "vsync.ipc.remote.lease", "vsync.helpers.arguments",
-    "dlm.protocol.passage", "dlm.protocol.permits",
-    "dlm.protocol.modes", "dlm.types", "dlm.errors", "dlm.protocol.arguments", "dlm.table", "dlm.table.copies", "dlm.node",
-    "vsync.ipc.remote.pace", "dlm.client.session.core.states",
+    "vsync.errors", "vsync.types", "vsync.formats", "vsync.wire", "vsync.quorum", "vsync.store", "vsync.service",
+    "vsync.ring", "vsync.services", "vsync.core", "vsync.config.table", "vsync.cluster.lifecycle",
+    "vsync.monitoring.health", "vsync.helpers.text", "vsync.helpers.shapes", "vsync.helpers.lately",
+    "vsync.helpers.shared_words", "vsync.helpers.arguments", "vsync.transport.path_quality",
+    "vsync.transport.udp_pieces", "vsync.ipc.remote.handshakes", "vsync.ipc.remote.lease", "vsync.ipc.remote.pace",
+    "dlm.protocol", "dlm.types", "dlm.errors", "dlm.table", "dlm.node", "dlm.client.session.core.states",
 )  # fmt: skip
 FORBIDDEN = {
     "asyncio", "io", "multiprocessing", "os", "pathlib", "random", "secrets", "select", "selectors", "signal",
@@ -88,14 +51,8 @@ FORBIDDEN = {
 FORBIDDEN_CALLS = {"open", "print", "input", "exec", "eval", "id", "hash"}
 
 
-def package_of(module: str) -> tuple[str, str]:
-    """``("dlm", "table")`` for ``dlm.table.grants.lock`` and ``("vsync", "types")`` for ``vsync.types.views``."""
-    distribution, _, rest = module.partition(".")
-    return distribution, rest.partition(".")[0] or "__init__"
-
-
 def module_of(path: Path) -> str:
-    return ".".join(path.relative_to(ROOT).with_suffix("").parts)
+    return ".".join(path.relative_to(ROOT).with_suffix("").parts).removesuffix(".__init__")
 
 
 @cache
@@ -111,41 +68,39 @@ def imported(path: Path) -> set[str]:
     for node in nodes_of(path):
         if isinstance(node, ast.Import):
             names |= {alias.name for alias in node.names}
-        elif isinstance(node, ast.ImportFrom) and node.module in ("vsync", "dlm"):
-            names |= {f"{node.module}.{alias.name}" for alias in node.names if is_module(node.module, alias.name)}
         elif isinstance(node, ast.ImportFrom) and node.module:
-            names.add(node.module)
+            full_names = (f"{node.module}.{alias.name}" for alias in node.names)
+            names |= {name if name in MODULES else node.module for name in full_names}
     return names
 
 
-def is_module(distribution: str, name: str) -> bool:
-    return (ROOT / distribution / f"{name}.py").exists() or (ROOT / distribution / name).is_dir()
-
-
 def layer(module: str) -> tuple[str, str]:
-    distribution, package = package_of(module)
-    return distribution, package if package in MAY_IMPORT.get(distribution, ()) or package in TOP else BASE
+    """The layer of a distribution's own ``__init__.py`` is empty."""
+    distribution, _, rest = module.partition(".")
+    containing = (name for name in MAY_IMPORT.get(distribution, ()) if f"{rest}.".startswith(f"{name}."))
+    return distribution, max(containing, key=len, default="")
 
 
 def is_pure(module: str) -> bool:
     return any(f"{module}.".startswith(f"{pure}.") for pure in PURE)
 
 
+#: Without the two files at the top of each distribution, which only export names and start the command.
 FILES = [
     path
-    for distribution in ("vsync", "dlm")
+    for distribution in MAY_IMPORT
     for path in sorted((ROOT / distribution).rglob("*.py"))
-    if package_of(module_of(path))[1] not in ("__init__", "__main__")
+    if path.parent.parent != ROOT or not path.name.startswith("__")
 ]
-IN_ORDER = [path for path in FILES if layer(module_of(path))[1] in MAY_IMPORT[path.relative_to(ROOT).parts[0]]]
+MODULES = {module_of(path): path for path in FILES}
 PURE_FILES = [path for path in FILES if is_pure(module_of(path))]
 
 
-@pytest.mark.parametrize("path", IN_ORDER, ids=module_of)
+@pytest.mark.parametrize("path", FILES, ids=module_of)
 def test_imports_run_downwards(path: Path) -> None:
     distribution, package = layer(module_of(path))
     allowed = {package, *MAY_IMPORT[distribution][package]}
-    ours = {name for name in imported(path) if name.split(".")[0] == distribution}
+    ours = {name for name in imported(path) if name.startswith(f"{distribution}.")}
     upwards = {name for name in ours if layer(name)[1] not in allowed}
     assert not upwards, f"{path} imports {upwards}"
 
@@ -154,7 +109,7 @@ def test_imports_run_downwards(path: Path) -> None:
 NODE = (
     "stop_phase", "jobs", "former_waiters", "holders", "locks", "facts", "hold_limits", "failures", "lockspaces",
     "inspection", "operators", "restarts", "memory_guard", "notices", "node", "transitions", "ordered_inputs",
-    "departure", "announcements", "requests", "service",
+    "departure", "requests", "service",
 )  # fmt: skip
 
 
@@ -166,21 +121,20 @@ def test_the_parts_of_the_lock_service_import_downwards() -> None:
         assert parts <= set(NODE[: NODE.index(own) + 1]) | for_types_only, path
 
 
-def test_a_folder_can_be_read_at_a_glance() -> None:
-    sizes = Counter(str(path.parent.relative_to(ROOT)) for path in FILES if path.name != "__init__.py")
-    assert not {folder: size for folder, size in sizes.items() if size > 20}
-    assert len([path for path in (ROOT / "vsync").iterdir() if path.is_file()]) <= 14
+def test_the_distributions_can_be_read_at_a_glance() -> None:
+    parts = Counter(name.split(".")[0] for name in MODULES if name.count(".") == 1)
+    assert parts["vsync"] <= 22
+    assert parts["dlm"] <= 14
+
+
+def test_no_file_has_more_than_a_thousand_lines() -> None:
+    assert not [path for path in FILES if len(path.read_text().splitlines()) > 1000]
 
 
 def test_the_ring_has_no_import_cycle() -> None:
     """Not for type hints either: the phases know the state they share, not the engine that calls them."""
-    modules = {module_of(path): path for path in FILES if layer(module_of(path)) == ("vsync", "ring")}
-    graph = {
-        name: {f"{module}.{part}" for module in imported(path) for part in names_of(path, module)} & modules.keys()
-        | imported(path) & modules.keys()
-        for name, path in modules.items()
-        if path.name != "__init__.py"
-    }
+    ring = {name: path for name, path in MODULES.items() if name.startswith("vsync.ring.")}
+    graph = {name: imported(path) & ring.keys() for name, path in ring.items()}
     assert list(TopologicalSorter(graph).static_order())[-1] in ("vsync.ring.engine", "vsync.ring.checkpoint")
 
 
@@ -221,29 +175,17 @@ def test_pure_packages_touch_nothing(path: Path) -> None:
 
 def test_the_rules_bite() -> None:
     """Every package has a place in the order, and what does input and output would not pass as pure."""
-    folders = {path.name for path in (ROOT / "dlm").iterdir() if (path / "__init__.py").exists()}
-    assert folders <= MAY_IMPORT["dlm"].keys() | TOP
-    folders = {path.name for path in (ROOT / "vsync").iterdir() if (path / "__init__.py").exists()}
-    assert folders <= MAY_IMPORT["vsync"].keys()
+    assert not [name for name in MODULES if not layer(name)[1]]
     assert len(PURE_FILES) > 100
     assert imported(ROOT / "vsync/helpers/clock.py") & FORBIDDEN
 
 
-def test_no_circle_of_imports_in_the_library_has_more_than_three_files() -> None:
+def test_no_circle_of_imports_has_more_than_three_files() -> None:
     """Imports for types count. A file that is in a larger circle cannot be understood without all the others."""
-    paths = {module_of(path): path for path in FILES if package_of(module_of(path)) == ("dlm", "session")}
-
-    def used(path: Path) -> set[str]:
-        froms = [node for node in nodes_of(path) if isinstance(node, ast.ImportFrom)]
-        return paths.keys() & {
-            *imported(path),
-            *(f"{node.module}.{one.name}" for node in froms for one in node.names),
-        }
-
-    reached = {module: used(path) for module, path in paths.items()}
-    for between in paths:
+    reached = {module: imported(path) & MODULES.keys() for module, path in MODULES.items()}
+    for between in MODULES:
         for others in reached.values():
             others |= reached[between] if between in others else set()
-    circles = {frozenset(other for other in reached[module] if module in reached[other]) for module in paths}
+    circles = {frozenset(other for other in reached[module] if module in reached[other]) for module in MODULES}
     assert not [sorted(circle) for circle in circles if len(circle) > 3]
     assert reached["dlm.client.session.core.states"] == set()

@@ -1,7 +1,7 @@
 """``vsync demo``: a cluster of real daemons on the loopback, and what happens when one of its nodes is killed.
 
 This module starts the cluster, prints its views and measures the time. What is shown are *acts*: functions in the
-entry point group ``vsync.cli.demo``, which are called with the ``Stage``. The lock manager brings one. An act succeeds
+entry point group ``vsync.demo``, which are called with the ``Stage``. The lock manager brings one. An act succeeds
 by returning, and fails by raising ``ActFailed``.
 
 With ``--keep`` or ``--dir`` nothing is shown, and the cluster runs until a signal stops it.
@@ -320,9 +320,11 @@ def _hold_signals() -> None:
 # -- development -----------------------------------------------------------------------------------------------
 # The node of ``vsync demo --dir``: its socket, its client port and its client key are the same in every run.
 #
-# DIR/vsyncd.sock     for programs on this host DIR/client.key      for remote clients; it has no operator rights
-# DIR/clients.keys    the key list DIR/demo.lock       marks the directory as ours, and is locked while the command
-# runs DIR/node/           configuration, state and log; replaced at each start
+# DIR/vsyncd.sock     for programs on this host
+# DIR/client.key      for remote clients; it has no operator rights
+# DIR/clients.keys    the key list
+# DIR/demo.lock       marks the directory as ours, and is locked while the command runs
+# DIR/node/           configuration, state and log; replaced at each start
 
 DEFAULT_LISTEN = f"127.0.0.1:{DEFAULT_PORT}"
 _LOCK, _NODE, _SOCKET, _KEY, _KEY_LIST = "demo.lock", "node", "vsyncd.sock", "client.key", "clients.keys"

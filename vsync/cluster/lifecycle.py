@@ -1,7 +1,7 @@
 """The life cycle of a host: what each command does in each state. Pure.
 
-``vsync.cluster.setup.host_survey`` finds the state, and ``decide`` is the only place that turns it into an action or a refusal.
-A test compares the table in ``tests/machines/lifecycle.md`` with ``TABLE``.
+``vsync.cluster.setup.host_survey`` finds the state, and ``decide`` is the only place that turns it into an action
+or a refusal. A test compares the table in ``tests/machines/lifecycle.md`` with ``TABLE``.
 """
 
 from __future__ import annotations

@@ -20,7 +20,7 @@ its clients' work costs, at whichever member that is, and derives an *allowance*
    queued, so that timeouts and tries get the same answers in a failure as on an idle node.
 
 The quickest rotation of the ring counts as the delay of the network, which less work would not shorten.
-``under_way`` stops reading the sessions of a user who has too many requests here.
+``UnderWay`` stops reading the sessions of a user who has too many requests here.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ class Waiting(NamedTuple):
     user: int
     work: int
     handle: Callable[[int], None]  #: takes the time
-    is_request: bool = True  #: it comes from the client, and so counts in ``under_way``
+    is_request: bool = True  #: it comes from the client, and so counts in ``UnderWay``
 
 
 class Admission:

@@ -12,8 +12,8 @@ in force cannot be right: two successive primary views share a member, which wou
 As long as no member has been in a primary view, there are only configuration files. They must be alike; otherwise
 the view is not primary, and the result says whose file differs in what.
 
-Settings (``vsync.types.settings``) go with the list. Each member reports those of its file, and a view in which no node
-is absent can take them from there: at first, and whenever all files have the same new value. Nobody can go on
+Settings (``vsync.types.settings``) go with the list. Each member reports those of its file, and a view in which no
+node is absent can take them from there: at first, and whenever all files have the same new value. Nobody can go on
 elsewhere with the former ones then, unless the policy lets a minority be primary: such a policy ends one view
 later. A file that differs alone changes nothing. For what files omit, see ``vsync.quorum.default_settings``.
 """

@@ -1,10 +1,8 @@
 """Replicated state. The nodes store each state's log (``vsync.services.states``), and a member is a cache of it.
 
-``member`` has no thread and no clock. Its parts share a ``link`` to the node:
-
-* ``feed`` reads the checkpoint and the log, and ``applier`` applies the writes and compares their outcomes.
-* ``outbox`` has the member's own calls, and ``upload`` sends a checkpoint.
-* ``origin`` decides how a state begins, perhaps from a snapshot file of 0.6.0 (``importing``).
+``member`` has no thread and no clock. It decides how a state begins, perhaps from a snapshot file of 0.6.0
+(``importing``), and reads the checkpoint and the log. Its parts share a ``link`` to the node: ``applier`` applies
+the writes and compares their outcomes, ``own_calls`` has the member's own calls, and ``upload`` sends a checkpoint.
 
 ``driver`` runs a member: for ``replica`` in a thread, and for ``aio`` in a task. ``entries`` and the two
 dictionaries are built on those. ``admin`` lists, exports, imports and deletes states.

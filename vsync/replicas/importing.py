@@ -1,5 +1,6 @@
-"""The snapshot files of 0.6.0: ``file`` has their format, ``proof`` says whether one has all confirmed writes, and
-``source`` finds the one to import. An import only reads them.
+"""The snapshot files of 0.6.0: finding the one to import, proving that it is complete, and their format.
+
+An import only reads them.
 """
 
 from __future__ import annotations

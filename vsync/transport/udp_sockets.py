@@ -1,4 +1,7 @@
-"""Open UDP sockets, and ask the kernel how much their paths carry. Channel 0 is for data, and 1 for tokens."""
+"""Open and read UDP sockets, and ask the kernel how much their paths carry.
+
+Channel 0 is for data, and 1 for tokens.
+"""
 
 from __future__ import annotations
 

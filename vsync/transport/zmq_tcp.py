@@ -1,4 +1,4 @@
-"""What libzmq does not offer for a TCP connection: quick retransmissions, and the count of them."""
+"""What libzmq does not offer for a TCP connection: quick retransmissions, their count, and the end of an outage."""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""The data that all layers share: members and views, timers, settings, the node list, quotas and the status. Pure."""
+"""The data that all layers share: members, views, timers, settings, the node list, quotas and status. Pure."""

@@ -2,8 +2,8 @@
 
 A configuration file gives version 0. Version 1 is what the files of all nodes said when the cluster began; from
 then on the list is stored and sent with each primary view, and ``vsync.quorum.node_changes`` makes the later
-versions. The settings that the cluster has agreed on belong to it (``vsync.types.settings``), and so does the digest of
-its key store (``vsync.cluster.keystore``).
+versions. The settings that the cluster has agreed on belong to it (``vsync.types.settings``), and so does the
+digest of its key store (``vsync.cluster.keystore``).
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What /proc says of the processes of this host."""
+"""What /proc says of the processes of this host, and how to signal all descendants of one."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The lock handles that ``AsyncClient`` returns: those of ``dlm.client.session.handle``, with methods to be awaited."""
+"""The lock handles that ``AsyncClient`` returns: those of ``session.handle``, with methods to be awaited."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """The handle of one lock: what a program and the recipes call. All its state is in its ``Record``.
 
-``dlm.client.session.core.states`` says what a handle does in which state. ``dlm.client.session.held`` has the classes for
-threads, and ``dlm.client.aio.held`` those for asyncio.
+``dlm.client.session.core.states`` says what a handle does in which state. ``dlm.client.session.held`` has the
+classes for threads, and ``dlm.client.aio.held`` those for asyncio.
 """
 
 from __future__ import annotations

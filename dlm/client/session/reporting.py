@@ -1,4 +1,4 @@
-"""Logs below WARNING, and the reports of locks. A program that wants neither never imports this package."""
+"""Logs below WARNING, and the reports of locks. A program that wants neither never imports this module."""
 
 from __future__ import annotations
 

@@ -75,7 +75,7 @@ def checked_xid(xid: int) -> int:
 
 
 class _Exit:
-    """The ``__exit__`` of a transaction. It returns a sentinel, for the reason that ``blocks.py`` explains."""
+    """The ``__exit__`` of a transaction. It returns a sentinel, for the reason that ``with_blocks`` explains."""
 
     def __get__(self, transaction: Transaction | None, owner: Any = None) -> Any:
         if transaction is None:

@@ -8,7 +8,7 @@ A fresh question begins with a QUESTION to nobody, in safe order. At its deliver
 ordered before, and no member had gone on to another view when the client asked.
 
 Each question is a generator. It yields the time at which it goes on, unless its messages or a view come before.
-``turns`` decides which one goes on next, and ``pace`` when. Answers to other nodes take turns in the same way.
+``Turns`` decides which one goes on next, and ``Pace`` when. Answers to other nodes take turns in the same way.
 """
 
 from __future__ import annotations

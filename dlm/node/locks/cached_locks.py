@@ -1,8 +1,8 @@
 """The cached locks of this node's clients, and when the node takes them back.
 
 An idle lock must look like a free one. So the node takes a cached lock back before anybody requests its name or
-looks at it. It does not ask the client, but reads the idle page (``dlm.protocol.idle_page``). An idle lock is released. One
-in use becomes an ordinary lock, which its client releases.
+looks at it. It does not ask the client, but reads the idle page (``dlm.protocol.idle_page``). An idle lock is
+released. One in use becomes an ordinary lock, which its client releases.
 
 On a private name that takes no message. On a shared name the other nodes hear the result as UNLOCK or IN_USE; until
 then ``dlm.table.grants.resource`` applies.

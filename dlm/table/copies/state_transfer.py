@@ -7,9 +7,9 @@ When the table is complete it applies them, a few at a time; new ones go to the 
 but their position in the order does not matter.
 
 The joiner's kept locks expire meanwhile, so both nodes work as fast as their CPUs allow. But the token waits while
-a node works, and with it all members. So both do only a short step in each turn (``dlm.table.turn_budget``). Reading
-costs more than writing, so the joiner keeps the chunks until it gets to them. A donor whose turns are long with
-its clients' work makes its steps longer in proportion, or the transfer would starve.
+a node works, and with it all members. So both do only a short step in each turn (``dlm.table.turn_budget``).
+Reading costs more than writing, so the joiner keeps the chunks until it gets to them. A donor whose turns are long
+with its clients' work makes its steps longer in proportion, or the transfer would starve.
 
 The copy also has the donor's watermarks (M23), and the rest of the time of each parked lock (M25).
 """

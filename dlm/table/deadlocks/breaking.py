@@ -4,7 +4,7 @@ An event can close a cycle in two ways only: a request begins to wait, or a lock
 others wait. The resources report both (``WaitIndex.queue``, ``WaitIndex.holds_on``), and at the end of the event
 the search begins at the owners of these locks (``break_cycles``). Older cycles were broken when they arose. Most
 of these owners cannot be part of a cycle, and for them nothing is searched (``WaitIndex.may_be_in_cycle``).
-For the others ``dlm.table.deadlocks.breaking`` says whether there is a cycle at all.
+For the others a cheaper check, at the end of this file, says whether there is a cycle at all.
 ``dlm.table.deadlocks.cycles`` has the edges and the search.
 
 All follows from the replicated table. Every member finds the same cycle at the same position and refuses the same

@@ -1,7 +1,6 @@
 """Clusters for the tests of one's own programs (docs/pytest.md). They need no pytest.
 
-``cluster`` has the verbs. ``memory`` carries them out in the simulator, whose nodes get sockets from
-``served_node``. ``daemons`` carries them out on real processes.
+``cluster`` has the verbs. ``memory`` carries them out in the simulator, and ``daemons`` on real processes.
 """
 
 from dlm.testing.clusters.cluster import Cluster

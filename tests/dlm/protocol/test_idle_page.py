@@ -1,8 +1,8 @@
 """The idle page under all interleavings of a client and its node.
 
-The model runs the real functions of ``dlm.protocol.idle_page`` and the real ``MappedMemory.write_then_read``. Its memory is
-that of x86: a write waits in its processor's store buffer for any time, and the acquire of a mutex empties that
-buffer. The weaker order of ARM is not modelled.
+The model runs the real functions of ``dlm.protocol.idle_page`` and the real ``MappedMemory.write_then_read``. Its
+memory is that of x86: a write waits in its processor's store buffer for any time, and the acquire of a mutex
+empties that buffer. The weaker order of ARM is not modelled.
 """
 
 from __future__ import annotations

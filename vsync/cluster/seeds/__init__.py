@@ -1,5 +1,6 @@
 """A node that finds its cluster through seeds: for ``vsync up``, and for ``vsync.Node(seeds=...)``.
 
-``vsync.cluster.management.autopilot.seeker`` makes the decisions. This package has the files, the calls and the thread.
-The search and the supervisor reach their surroundings through ``runtime``, so the simulator runs them too.
+``vsync.cluster.management.autopilot.seeker`` makes the decisions. This package has the files, the calls and the
+thread. The search and the supervisor reach their surroundings through ``environment``, so the simulator runs them
+too.
 """

@@ -1,5 +1,5 @@
 """Runs a member for threads, asyncio and the simulator.
 
-``flows`` has everything that waits, and ``runtime`` says how. ``calls`` takes single steps. The other modules are
-its parts: reconnection, succession, the log, and reports to operators.
+``flows`` has everything that waits, and ``environment`` says how. ``steps`` takes single steps, and reconnects. The
+other modules are its parts: succession, and reports to operators.
 """

@@ -1,4 +1,4 @@
-"""The event loop of a node: ``loop`` runs the core, ``poller`` waits for input, and ``effects`` carries out the
+"""The event loop of a node: ``loop`` waits for input and runs the core, and ``outputs`` carries out the
 outputs that are neither frames nor messages for a session.
 """
 

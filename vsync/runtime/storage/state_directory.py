@@ -3,7 +3,7 @@
 ::
 
     <state_dir>/lock          held (flock) by the running daemon, contains its pid
-    <state_dir>/dlm.saved     the lock table, after a graceful stop (``vsync.runtime.storage.state_directory``)
+    <state_dir>/dlm.saved     the lock table, after a graceful stop
     <state_dir>/facts.*       this node's copy of the lock table's facts (``vsync.runtime.storage.store_file``)
     <state_dir>/incarnation   the number of the node's latest incarnation
     <state_dir>/record        what the ring asked to persist: ring id, pending views, last primary view
@@ -16,9 +16,9 @@
     <state_dir>/written       how many records were written at least: it shows that a record is old or was wiped
 
 The record is on disk before the commit token leaves, so that no ring id is used twice. It is written in place
-(``vsync.runtime.storage.record_file``). The other files are written beside the old ones, synced, and renamed over them.
-Each file names its owner, cluster and node id, and has a checksum. A file that is damaged or belongs to another
-node is refused: with it the node could forget a ring that it was in, or take part under another name.
+(``vsync.runtime.storage.record_file``). The other files are written beside the old ones, synced, and renamed over
+them. Each file names its owner, cluster and node id, and has a checksum. A file that is damaged or belongs to
+another node is refused: with it the node could forget a ring that it was in, or take part under another name.
 ``docs/state-directory.md`` has the rule for each file.
 
 The pid in ``lock`` is for people. What counts is the lock on the file, which ends with the process.

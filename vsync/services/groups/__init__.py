@@ -4,12 +4,12 @@ member.
 A process joins and leaves by ordered messages, so all members see it at the same place of the stream. A process
 whose connection breaks leaves exactly once, with its reason. Each change of the ring gives a group a transitional
 view and a regular one (``stream``). When rings merge, the regular one waits until every node has listed its
-processes (``merge``). For groups that replicate a state, ``epochs`` notes who has the newest one.
+processes. For groups that replicate a state, ``epochs`` notes who has the newest one.
 
 One view may concern thousands of groups, and one message thousands of members. So ``stream`` only notes which
-groups an event concerns. ``table`` applies it to each of them when ``backlog`` says so: in portions, and for each
-group in the agreed order. What this node must tell the others cannot wait for that; ``clients`` has it at once.
-``service`` takes the requests of sessions.
+groups an event concerns. ``table`` applies it to each of them when ``deferred_work`` says so: in portions, and for
+each group in the agreed order. What this node must tell the others cannot wait for that; ``local_members`` has it
+immediately. ``service`` takes the requests of sessions.
 
 Reasons, in CPG's words: ``join``, ``leave``, ``procdown``, ``nodedown``, ``nodeup``.
 """

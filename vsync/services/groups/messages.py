@@ -5,7 +5,7 @@ belong to. RECORDS, DETAILS, CLAIM, FAREWELL, DIRECT and FILE are sent only for 
 A DOWN may list the groups to which the replicas of its session will return.
 
 A SEND without a group is for no process: its node wants to know when it is delivered. If it has data, it is for the
-nodes (``survey``, ``last_claims``).
+nodes (``replica_survey``, ``last_claims``).
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """The groups, and the jobs that change one of them and tell its local sessions.
 
-Each job takes the name of the group last, and yields its units of work (``backlog``). Only jobs change a group, so
-one that is interrupted finds it as it was. ``ring`` is what the view says that the job gives the group.
+Each job takes the name of the group last, and yields its units of work (``deferred_work``). Only jobs change a
+group, so one that is interrupted finds it as it was. ``ring`` is what the view says that the job gives the group.
 """
 
 from __future__ import annotations

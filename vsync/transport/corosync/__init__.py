@@ -3,5 +3,5 @@
 Corosync is the network and nothing more. The ring still orders messages and agrees on members, because CPG can
 lose messages without a mark. Corosync's quorum can forbid a primary view, and never permits one.
 
-Reading order: ``library``, ``attendant``, ``outbox``, ``envelopes``, ``transport``.
+``library`` calls corosync's C libraries, and ``transport`` sends and receives the frames.
 """

@@ -7,7 +7,7 @@ timer, and an idle node never wakes up for it.
 A late answer costs no penalty, because the peer may only have been busy. Lost datagrams do: each answer reports
 them, and a path that loses about 1 % is suspended. TCP then carries the frames and measures the loss.
 
-A path that is much slower than TCP (see ``race``) is suspended, too. Its probes continue until it recovers.
+A path that is much slower than TCP is suspended, too. Its probes continue until it recovers.
 """
 
 from __future__ import annotations

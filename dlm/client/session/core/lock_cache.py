@@ -1,8 +1,8 @@
 """The locks that a client keeps after their release: which ones, and with which fencing tokens.
 
 Each such lock is an *entry*: used by one handle, idle, or ended. An idle lock can be taken again without a message,
-if its lease is still valid. The node takes it back whenever it likes (``dlm.protocol.idle_page``), so the client may just
-forget it. An entry belongs to one thread or task, as deadlock detection goes by owners.
+if its lease is still valid. The node takes it back whenever it likes (``dlm.protocol.idle_page``), so the client
+may just forget it. An entry belongs to one thread or task, as deadlock detection goes by owners.
 
 Each use has a fencing token of its own: the node reserved a block of them at the grant, and those of the next
 holder are higher. When the block is used up the lock is requested again, with a block of twice the size; with half

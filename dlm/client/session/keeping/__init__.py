@@ -1,1 +1,1 @@
-"""Kept locks in the library: ``kept`` says how long one is valid, ``keeper`` moves them to the next session."""
+"""Moves kept locks to the next session; begin with ``keeper``. ``core.kept`` says how long they are valid."""

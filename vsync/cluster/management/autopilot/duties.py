@@ -42,8 +42,8 @@ _log = get_logger("vsync.autopilot")
 
 
 class VotesReport(NamedTuple):
-    is_pending: bool  #: see ``votes.is_pending``
-    awaits_votes: bool  #: see ``votes.Readiness``
+    is_pending: bool  #: see ``is_pending``
+    awaits_votes: bool  #: see ``Readiness``
     standbys: list[int]
 
 

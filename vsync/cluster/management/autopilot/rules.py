@@ -1,8 +1,8 @@
 """What a primary view does without an operator: it admits hosts, and removes dead and stopped nodes. No I/O.
 
 Each function returns the next change, or ``None`` if there is nothing to do. A change takes effect only if the node
-list is still the one from which it was made (``vsync.cluster.management.changes``). So whatever a function has checked
-still holds at the change's place in the agreed order.
+list is still the one from which it was made (``vsync.cluster.management.changes``). So whatever a function has
+checked still holds at the change's place in the agreed order.
 """
 
 from __future__ import annotations

@@ -20,7 +20,7 @@ Invariants:
 - A host that has been a node never again says that it is a newcomer.
 - A host gives up a commitment only if the founding cannot be completed, or if another cluster exists already.
 - A host replaces its node only with one that a primary view has admitted.
-- Only a newer node list stops a node that has a quorum (``conflicts``). Silence neither stops nor releases a node.
+- Only a newer node list stops a node that has a quorum. Silence neither stops nor releases a node.
 """
 
 from __future__ import annotations
