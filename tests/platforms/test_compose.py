@@ -22,12 +22,12 @@ OUTAGE_S = 20  #: a command that does not wait for its nodes exits several times
 
 @pytest.fixture(scope="module")
 def project(images, tmp_path_factory):
-    """It has run the commands of the README, which also build the image."""
+    """It has run the commands of the manual, which also build the image."""
     with docker_engine(tmp_path_factory.mktemp("compose")) as rig:
         rig.run(f"docker load -i {images.archive}; docker image rm {CURRENT}")
         project = Project(rig)
         project.check_out(images.current)
-        project.follow(commands_of("../README.md", "With containers"))
+        project.follow(commands_of("deploy.md", "Docker Compose"))
         yield project
 
 
