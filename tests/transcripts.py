@@ -1,4 +1,4 @@
-"""Compares what commands print with a transcript, such as those of docs/troubleshooting.md."""
+"""Compares what commands print with a transcript, such as those of tests/machines/incidents.md."""
 
 import re
 

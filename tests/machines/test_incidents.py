@@ -50,7 +50,7 @@ FENCING = '\n[dlm.fencing.{}]\nagent = "{}"\ntimeout_s = 1\nretries = 0\n'
 
 def sections():
     """Return the commands of each incident, by the name of its test."""
-    page = "".join((ROOT / path).read_text() for path in ("docs/troubleshooting.md", "tests/machines/incidents.md"))
+    page = (ROOT / "tests/machines/incidents.md").read_text()
     found = re.findall(r"^### (.*?)\n(.*?)(?=^##|\Z)", page, re.DOTALL | re.MULTILINE)
     return {f"test_{title.lower().replace(' ', '_')}": commands(text) for title, text in found}
 

@@ -3,25 +3,30 @@
 import re
 import tomllib
 
-import pytest
-
 from docs.tools import codes
 from tests.repo.pages import MANUAL, ROOT, anchors, blocks
 from vsync.health.steps import Step
 
 DOCS = ROOT / "docs"
-_APPENDIX = (DOCS / "README.md").read_text().partition("\n## Appendix")[2].partition("\n## ")[0]
-APPENDIX = {DOCS / name for name in re.findall(r"\]\((.*?\.md)", _APPENDIX)}
-MAIN = {
-    page for page in MANUAL if page.is_relative_to(DOCS) and not page.is_relative_to(DOCS / "reference")
-} - APPENDIX
 
 
-@pytest.mark.parametrize(("pages", "budget"), [(MAIN, 25_000), (APPENDIX, 4_500)], ids=["manual", "appendix"])
-def test_the_word_budget(pages, budget):
-    """Code counts, but the bars of tables and other marks do not."""
-    words = sum(bool(re.search(r"\w", word)) for page in pages for word in page.read_text().split())
-    assert budget / 2 < words <= budget, "delete a passage, but do not compress sentences"
+def test_the_word_budget():
+    """Words are counted as by ``wc -w``, in the contents and the pages for users, without the reference."""
+    words = sum(len(page.read_text().split()) for page in MANUAL if page.parent == DOCS)
+    assert 14_000 < words <= 28_000, "delete a passage, but do not compress sentences"
+
+
+def table(page, heading):
+    """Return the first table below a heading, as the cells of each row by their column."""
+    lines = re.search(rf"(?ms)^## {heading}$.*?^(\|.*?)\n\n", page.read_text())[1].splitlines()
+    columns, _, *rows = ([cell.strip() for cell in line.split("|")[1:-1]] for line in lines)
+    return {row[0]: dict(zip(columns, row, strict=True)) for row in rows}
+
+
+def test_the_figures_of_the_readme_are_an_excerpt():
+    excerpt, whole = table(ROOT / "README.md", "Speed"), table(DOCS / "performance.md", "All features")
+    assert excerpt
+    assert excerpt == {name: {column: whole[name][column] for column in row} for name, row in excerpt.items()}
 
 
 def test_all_examples_create_their_client_as_the_rules_say():

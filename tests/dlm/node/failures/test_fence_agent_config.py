@@ -203,8 +203,8 @@ def test_the_tables_on_the_page(tmp_path: Path) -> None:
         path.write_text(CLUSTER + lists + text)
         found.append(agents_of(load(path).cluster))
     assert [sorted(agents) for agents in found] == [[1, 2, 3], [1, 2], [2]]
-    shown = PAGE.read_text().split("the agent for node `b` receives:\n\n```\n")[1].split("```")[0]
-    assert found[0][2].stdin.decode() == shown
+    sent = "action=reboot\nnodename=b\nip=10.0.0.102\nlanplus=1\npassword=correct horse\nusername=admin\n"
+    assert found[0][2].stdin.decode() == sent
     assert [agent.delay // SECOND for agent in found[1].values()] == [10, 0]
 
 
