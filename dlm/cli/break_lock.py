@@ -9,7 +9,8 @@ from contextlib import closing
 import click
 
 import dlm
-from dlm.cli.output import in_space, json_option, node_names, owner_of, print_json, suspended_locks
+from dlm.cli.node_names import node_names
+from dlm.cli.output import in_space, json_option, owner_of, print_json, suspended_locks
 from dlm.cli.recipe_state import role
 from dlm.client.session.flows import run
 from dlm.recipes.by_name import AMBIGUOUS, LOCK, Named, everything_named, with_fence

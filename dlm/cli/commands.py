@@ -16,13 +16,13 @@ import click
 
 import dlm
 from dlm.cli import recipe_state
+from dlm.cli.node_names import node_names
 from dlm.cli.output import (
     HoldAges,
     describe,
     fresh_option,
     in_space,
     json_option,
-    node_names,
     print_json,
     print_lock,
     suspended_locks,

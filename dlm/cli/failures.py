@@ -14,8 +14,9 @@ from typing import Any
 import click
 
 import dlm
+from dlm.cli.node_names import node_names
 from dlm.cli.node_requests import connection, find_node
-from dlm.cli.output import json_option, node_names, print_json, print_table
+from dlm.cli.output import json_option, print_json, print_table
 from vsync.helpers.habits import url_option
 from vsync.helpers.option_types import for_click, whole
 from vsync.helpers.text import one_line

@@ -9,7 +9,8 @@ from typing import Any
 import click
 
 import dlm
-from dlm.cli.output import in_space, json_option, node_names, print_json, print_table, where_queues_are
+from dlm.cli.node_names import node_names
+from dlm.cli.output import in_space, json_option, print_json, print_table, where_queues_are
 from dlm.cli.recipe_state import title
 from dlm.client.session import inspection
 from dlm.client.session.flows import run

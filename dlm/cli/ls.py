@@ -11,8 +11,9 @@ import click
 from click.core import ParameterSource
 
 import dlm
+from dlm.cli.node_names import node_names
 from dlm.cli.node_requests import find_node
-from dlm.cli.output import fresh_option, in_space, json_option, node_names, print_json, print_locks, print_table
+from dlm.cli.output import fresh_option, in_space, json_option, print_json, print_locks, print_table
 from dlm.cli.recipe_state import folded
 from dlm.client.session import inspection
 from dlm.client.session.flows import blocking

@@ -14,11 +14,9 @@ import dlm
 from dlm.client.session import inspection
 from dlm.client.session.flows import run
 from dlm.types.names import NO_NAMES, name_bytes, name_text
-from vsync.errors import VsyncError
 from vsync.helpers.json_output import json_text
 from vsync.helpers.text import as_word, duration, process_text
 from vsync.helpers.text_table import say, show
-from vsync.ipc.channel import Channel
 
 LOCK_COLUMNS = ("RESOURCE", "MODE", "HOLDERS", "WAITERS", "FENCE", "VALUE", "PROGRAMS")
 
@@ -151,20 +149,6 @@ def describe(name: str, lock: dlm.Holder) -> str:
     """Return what ``dlm show`` says about one of them."""
     what = f"{owner_of(lock)}, {lock.mode.name if lock.mode is not None else '?'}, fence {lock.fence}"
     return f"{name!r} is suspended for {what}: the program can resume it until a conflicting request arrives"
-
-
-# -- node names ------------------------------------------------------------------------------------------------
-# Names of nodes for people. The lock manager knows only their ids.
-
-PATIENCE_S = 2.0
-
-
-def node_names(channel: Channel) -> Mapping[int, str]:
-    """Return the names of the nodes by their ids. None if the daemon does not tell them: then ids are printed."""
-    try:
-        return {row["id"]: row["name"] for row in channel.call("node", "members", {}, PATIENCE_S)}
-    except (VsyncError, TimeoutError):
-        return NO_NAMES
 
 
 # -- hold ages -------------------------------------------------------------------------------------------------

@@ -10,7 +10,7 @@ from tests.released.cluster import LIMIT_S, RELEASES, SEVENTH
 from tests.released.old_program import old_program
 from tests.released.saved_tables import ENTRIES
 from tests.vsync.memory_nodes import Nodes
-from tests.vsync.replicas.importing.files import CLUSTER, END, EPOCH, batch, position, record
+from tests.vsync.replicas.files import CLUSTER, END, EPOCH, batch, position, record
 from vsync.replicas.importing import Snapshot, _marks, proven_tail, read
 
 FILES = [

@@ -8,7 +8,7 @@ from pathlib import Path
 ROOT = Path(__file__).parents[2]
 MIRRORS = ("dlm", "vsync")  #: these directories of tests have the layout of their packages
 #: In these directories, files are named after what happens.
-BY_EVENT = ("/scenarios", "/dlm/session/restarts", "/dlm/session/remote", "/dlm/client/idioms")
+BY_EVENT = ("/scenarios", "/session/restarts", "/session/remote", "/dlm/client/idioms")
 
 
 def names_its_module(path: Path) -> bool:

@@ -13,7 +13,6 @@ from typing import Any
 
 import vsync
 from vsync.cluster.keystore.wishes import Wishes
-from vsync.cluster.seeds.declared import Declarations
 from vsync.core.core import Core
 from vsync.errors import NotConnected, StateDirectoryError
 from vsync.helpers.clock import boot_us, wall_us
@@ -24,6 +23,7 @@ from vsync.ipc.listener import listen
 from vsync.ipc.restart_note import second_socket
 from vsync.ring.outputs import LogEvent
 from vsync.ring.roll_call import probation
+from vsync.runtime.declared import Declarations
 from vsync.runtime.gauges import Gauges
 from vsync.runtime.next_start import NextStart
 from vsync.runtime.overview import Overview

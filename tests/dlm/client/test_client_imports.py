@@ -16,8 +16,8 @@ from tests.timers import LiveCluster
 #: Each of these takes a millisecond or more, and a program that only takes a lock needs none of them.
 COSTLY = {
     "asyncio", "click", "cryptography", "difflib", "hashlib", "pathlib", "rich", "shutil", "ssl", "structlog",
-    "zmq", "dlm.aio", "dlm.node", "dlm.table", "vsync.types.node_list", "vsync.service", "vsync.types.settings",
-    "vsync.types.views",
+    "zmq", "dlm.node", "dlm.table", "vsync.types.node_list", "vsync.service", "vsync.types.settings",
+    "vsync.types.views", "dlm.client.aio",
 }  # fmt: skip
 #: Our own modules, and their enumerations, dataclasses and named tuples, each of which takes 0.1 to 1 ms to build.
 #: Before you raise a budget, compare the loads ``import``, ``first-lock`` and ``run`` with the last release.

@@ -334,7 +334,7 @@ MUTANTS = (
     Mutant("a node that returns from a stall believes the JOINs that have waited", "STALL",
         (time_budget.predates_return, FIRST, "return False"), stress=STALLS, plugins=_watched),
     Mutant("a node that returns from a stall believes the grades that have waited", "STALL",
-        (failure.fail, "failed -= budget.awaited(e)", "pass"), stress=STALLS, plugins=_watched),
+        (failure.fail, "failed -= time_budget.awaited(e)", "pass"), stress=STALLS, plugins=_watched),
 )  # fmt: skip
 
 KEPT = (

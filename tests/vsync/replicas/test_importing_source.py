@@ -5,7 +5,7 @@ import hashlib
 import pytest
 
 import vsync
-from tests.vsync.replicas.importing.files import CLUSTER, batch, position, record, save
+from tests.vsync.replicas.files import CLUSTER, batch, position, record, save
 from vsync.replicas.importing import Source
 
 STEM = f"s-{hashlib.sha256(b's').hexdigest()[:12]}"

@@ -3,7 +3,7 @@
 import msgpack
 import pytest
 
-from tests.vsync.replicas.importing.files import CLUSTER, END, EPOCH, batch, position, record
+from tests.vsync.replicas.files import CLUSTER, END, EPOCH, batch, position, record
 from vsync.replicas.importing import Snapshot, _marks, proven_tail
 
 TAIL = [batch(21, b"x"), batch(22, b"y")]

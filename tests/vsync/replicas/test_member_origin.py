@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.vsync.replicas.importing.files import CLUSTER, EPOCH, position, record, save
+from tests.vsync.replicas.files import CLUSTER, EPOCH, position, record, save
 from vsync.replicas.importing import Source, exported
 from vsync.replicas.link import NOWHERE, Peer
 from vsync.replicas.member import IMPORTING_S, RESUME, RETURNING_S, Origin

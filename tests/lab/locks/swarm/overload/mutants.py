@@ -48,8 +48,8 @@ OF_OVERLOAD = (
     Mutant("overload: an unsent request is not withdrawn", "UNSENT",
         (Window.withdraw, FIRST, "return False")),
     Mutant("overload: an unsent try counts as taken", "UNSENT",
-        (BaseSession.outcome, "self._unread(name, deadline, replies.UNREAD)",
-            "replies.too_late(name, deadline.timeout)")),
+        (BaseSession.outcome, "self._unread(name, deadline, refusals.UNREAD)",
+            "refusals.too_late(name, deadline.timeout)")),
     Mutant("overload: waiters for a holder keep the window closed", "WAITERS",
         (Window._ask, FIRST, "if self._channel.unanswered() >= 100: return")),
 )  # fmt: skip
