@@ -2,7 +2,7 @@
 
 #: The longest matching prefix of a path decides. The prefixes are relative to ``tests/``.
 GROUPS = {
-    "searches": """dlm/node/ dlm/table/copies/ dlm/scenarios/ dlm/table/ vsync/core/ vsync/quorum/ vsync/ring/
+    "searches": """dlm/node/ dlm/scenarios/ dlm/table/ vsync/core/ vsync/quorum/ vsync/ring/
         vsync/scenarios/ vsync/services/ fuzz/""",
     "simulators": "simulators/ vsync/testing/ repo/test_known_seeds.py",
     "clients": "dlm/ vsync/ manual/",
