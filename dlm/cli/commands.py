@@ -26,12 +26,12 @@ from dlm.errors import NotStored
 from dlm.protocol.arguments import MAX_RECIPE_NAME
 from dlm.recipes import by_name
 from dlm.types.names import name_bytes, name_text
+from dlm.types.recipe_names import JOB
 from vsync import __version__
 from vsync.helpers.habits import LateCommands, url_option, with_habits
 from vsync.helpers.option_types import time_type
 from vsync.helpers.text import dlm_command
 from vsync.helpers.text_table import any_text, say
-from vsync.types.status.recipes import JOB
 
 NO_QUORUM, UNREACHABLE = 3, 4
 

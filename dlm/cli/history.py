@@ -18,10 +18,10 @@ from dlm.protocol.arguments import MAX_RECIPE_NAME
 from dlm.protocol.permits import permit_name
 from dlm.recipes.by_name import LOCK, SUFFIXES
 from dlm.types.names import name_bytes, name_text
+from dlm.types.recipe_names import MAX_PERMITS, SEMAPHORE, gate_of
 from vsync.helpers.habits import url_option
 from vsync.helpers.option_types import MAX_COUNT
 from vsync.helpers.text_table import say
-from vsync.types.status.recipes import MAX_PERMITS, SEMAPHORE, gate_of
 
 COLUMNS = ("POSITION", "AGO", "EVENT", "NODE", "PID", "PROGRAM", "MODE", "FENCE", "REMARK")
 WORDS = {"shared": "replicated"}  #: for people, who take "shared" for the lock mode

@@ -18,10 +18,10 @@ from dlm.cli.recipe_state import folded
 from dlm.client.session import inspection
 from dlm.client.session.flows import blocking
 from dlm.types.names import name_bytes, name_text
+from dlm.types.recipe_names import ELECTION, SEMAPHORE, in_recipe_terms
 from vsync.helpers.habits import url_option
 from vsync.helpers.option_types import MAX_COUNT
 from vsync.helpers.text_table import say
-from vsync.types.status.recipes import ELECTION, SEMAPHORE, in_recipe_terms
 
 WAIT_COLUMNS = ("RESOURCE", "SPACE", "WAITED", "ASKED", "NODE", "PID", "PROGRAM", "BLOCKED BY")
 ROLES = {ELECTION: "leader", SEMAPHORE: "permit"}  #: what the holders of a recipe have instead of a mode

@@ -13,8 +13,8 @@ from dlm.recipes import by_name
 from dlm.recipes.by_name import Named
 from dlm.recipes.term import LEADER_HEAD
 from dlm.types.names import name_text
+from dlm.types.recipe_names import COUNTER, ELECTION, JOB, SEMAPHORE, gate_of
 from vsync.helpers.text import as_word
-from vsync.types.status.recipes import COUNTER, ELECTION, JOB, SEMAPHORE, gate_of
 
 _WAITS = {
     ELECTION: "is a standby candidate",

@@ -12,7 +12,7 @@ from dlm.table.grants.lock import Lock
 from dlm.table.grants.lock_counts import mask_of
 from dlm.table.grants.resource import Resource
 from dlm.table.table import Table
-from vsync.types.status.recipes import gate_of
+from dlm.types.recipe_names import gate_of
 
 PAUSED_US = 1_000_000  #: a running holder of a gate needs much less to request the permits, or to leave
 

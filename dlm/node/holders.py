@@ -12,8 +12,8 @@ from dlm.table.grants.lock_counts import CONFLICTS, UNITS
 from dlm.table.messages import split_key
 from dlm.table.names.packing import contents
 from dlm.table.table import Table
+from dlm.types.status_rows import LockRow
 from vsync.service import Credentials
-from vsync.types.status.rows import LockRow
 
 MAX_NAMED = 3  #: holders in one refusal
 MAX_SCANNED = 256  #: locks of one name, because all of its waiters may time out together

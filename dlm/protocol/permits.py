@@ -5,7 +5,7 @@ from __future__ import annotations
 from struct import Struct
 from typing import NamedTuple
 
-from vsync.types.status.recipes import MAX_PERMITS, SEMAPHORE_MARK, permits_of
+from dlm.types.recipe_names import MAX_PERMITS, SEMAPHORE_MARK, permits_of
 
 __all__ = ["CALLER", "FORMER_RECIPE", "MAX_PERMITS", "MISMATCH", "PART_OF_PERMIT", "Size", "permit_name"]
 

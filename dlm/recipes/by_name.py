@@ -1,6 +1,6 @@
 """What a name means to people: a lock, or a recipe whose locks have names that are derived from its own.
 
-Commands, test clusters and ``break_lock`` all resolve names here. ``vsync.types.status.recipes`` tells a recipe's lock
+Commands, test clusters and ``break_lock`` all resolve names here. ``dlm.types.recipe_names`` tells a recipe's lock
 from a plain one with a similar name.
 """
 
@@ -16,15 +16,15 @@ from dlm.client.session.lock_client import LockClient
 from dlm.errors import DLMError, InvalidRequest, PermissionDenied
 from dlm.protocol.arguments import MAX_RECIPE_NAME
 from dlm.recipes.counter import SUFFIX as COUNTER_SUFFIX
+from dlm.types import recipe_names
 from dlm.types.locks import Holder, LockInfo, Mode
 from dlm.types.names import NO_NAMES, name_bytes, name_text
-from vsync.types.status import recipes
-from vsync.types.status.recipes import COUNTER, JOB, SEMAPHORE, gate_of, recipe_of, stored_for
+from dlm.types.recipe_names import COUNTER, JOB, SEMAPHORE, gate_of, recipe_of, stored_for
 
 LOCK = "lock"
 AMBIGUOUS = "ambiguous"
 #: Of the lock in which the callers of each recipe wait. A job uses its own name.
-SUFFIXES = {**recipes.SUFFIXES, COUNTER: COUNTER_SUFFIX}
+SUFFIXES = {**recipe_names.SUFFIXES, COUNTER: COUNTER_SUFFIX}
 FIRST_PAUSE_S = 0.002
 
 

@@ -25,9 +25,9 @@ from dlm.recipes.copying import ProcessBound
 from dlm.recipes.mistakes import needs_client
 from dlm.types.locks import Flag, Mode
 from dlm.types.names import name_bytes, name_text
+from dlm.types.recipe_names import COUNTER
 from vsync.errors import RequestFailed
 from vsync.ipc.reply import Reply
-from vsync.types.status.recipes import COUNTER
 
 SUFFIX = b"/counter"
 #: How long ``count`` is repeated while the lock is held. Callers that all queued for the lock would keep it held,

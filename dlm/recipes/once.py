@@ -41,8 +41,8 @@ from dlm.types.periods import (
     is_unfinished,
     time_text,
 )
+from dlm.types.recipe_names import JOB
 from vsync.helpers.text import one_line
-from vsync.types.status.recipes import JOB
 
 F = TypeVar("F", bound=Callable[..., Any])
 

@@ -18,8 +18,8 @@ from dlm.client.session.lock_client import LockClient
 from dlm.client.session.session import Session
 from dlm.errors import LockTimeout, NotConnected, NotHeld, NotSupported
 from dlm.types.locks import Mode
+from dlm.types.recipe_names import GROUP, stored_for
 from vsync.ipc.reply import Signal
-from vsync.types.status.recipes import GROUP, stored_for
 
 R = TypeVar("R")
 

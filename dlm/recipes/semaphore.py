@@ -35,8 +35,8 @@ from dlm.recipes.lock_object import none_if_taken
 from dlm.recipes.mistakes import ExplainsMissing, NoDecorator, needs_client
 from dlm.types.locks import LockInfo, Mode
 from dlm.types.names import name_text
+from dlm.types.recipe_names import gate_of, permits_of
 from vsync.errors import RequestFailed
-from vsync.types.status.recipes import gate_of, permits_of
 
 
 class PermitBase(AnyHandle, Generic[H]):

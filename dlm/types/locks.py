@@ -8,9 +8,9 @@ from typing import Any, ClassVar
 
 from dlm.protocol.modes import COMPATIBLE
 from dlm.types.names import NO_NAMES, name_text
+from dlm.types.recipe_names import ANCHOR_SESSION
 from dlm.types.rows import Row, frozen_row
 from vsync.helpers.text import as_word, process_at, process_text
-from vsync.types.status.recipes import ANCHOR_SESSION
 
 PIN_TEXT, ANCHOR_TEXT = "the pin of a stored value", "the anchor of a semaphore"
 

@@ -7,9 +7,9 @@ from typing import Any, ClassVar
 
 from dlm.types.locks import ANCHOR_TEXT, PIN_TEXT, Mode
 from dlm.types.names import HIDDEN, NO_NAMES, name_text
+from dlm.types.recipe_names import ANCHOR_SESSION
 from dlm.types.rows import WHOLE_ROW, Row, frozen_row
 from vsync.helpers.text import as_word, process_at, process_text
-from vsync.types.status.recipes import ANCHOR_SESSION
 
 
 @frozen_row

@@ -7,8 +7,10 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+from dlm.monitoring import jobs
+from dlm.monitoring import metrics as locks
 from docs.tools.text import markdown
-from vsync.monitoring.metrics import collector, jobs, locks, node
+from vsync.monitoring.metrics import collector, node
 from vsync.monitoring.metrics.metric import Metric
 
 RULES = Path(__file__).parents[2] / "configs/monitoring/alerts.yml"

@@ -10,13 +10,15 @@ import pytest
 
 import dlm
 import vsync
+from dlm.types import status as locks
+from dlm.types import status_rows
 from tests.waiting import until
-from vsync.types.status import locks, node, rows
+from vsync.types.status import node
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
 #: Their docstrings say that they have more keys.
-OPEN = {node.Services, node.Counters, node.NoFacts, node.ManualMembership, locks.LongestWait, rows.SpaceRow}
+OPEN = {node.Services, node.Counters, node.NoFacts, node.ManualMembership, locks.LongestWait, status_rows.SpaceRow}
 
 
 def faults(value, kind, where="") -> list[str]:
@@ -54,10 +56,10 @@ def test_status_and_rows(cluster):
         status = client.status()
         assert status["absent"]
         assert not faults(status, node.Status)
-        assert not faults(ask("dlm", "waits", {}), rows.Waits)
-        assert not faults(ask("dlm", "show", {"name": b"x"}), rows.NameRow)
-        assert not faults(ask("dlm", "why", {"name": b"x"})["waits"][0], rows.Explained)
-        assert not faults(ask("dlm", "space_ls", {})[0], rows.SpaceRow)
+        assert not faults(ask("dlm", "waits", {}), status_rows.Waits)
+        assert not faults(ask("dlm", "show", {"name": b"x"}), status_rows.NameRow)
+        assert not faults(ask("dlm", "why", {"name": b"x"})["waits"][0], status_rows.Explained)
+        assert not faults(ask("dlm", "space_ls", {})[0], status_rows.SpaceRow)
 
 
 def test_the_check_finds_faults():

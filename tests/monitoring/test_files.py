@@ -7,13 +7,14 @@ from pathlib import Path
 
 import pytest
 
+from dlm.monitoring import jobs, metrics
 from dlm.node.requests.wait_reasons import FOR
 from dlm.table.copies.table_copy import State
 from tests.monitoring.stage import CONFIGS, ROOT, RULES, promtool
 from vsync.monitoring.health import CHECKS
-from vsync.monitoring.metrics import collector, jobs, locks, node
+from vsync.monitoring.metrics import collector, node
 
-METRICS = (*collector.DAEMON, *collector.CHECK, *node.NODE, *locks.LOCKS, *jobs.JOBS)
+METRICS = (*collector.DAEMON, *collector.CHECK, *node.NODE, *metrics.LOCKS, *jobs.JOBS)
 PAGE = (ROOT / "docs/monitoring.md").read_text()
 REFERENCE = (ROOT / "docs/reference/metrics.md").read_text()
 CASES = Path(__file__).with_name("alerts_test.yml")
@@ -45,5 +46,5 @@ def test_only_metrics_that_exist_are_used():
 
 
 def test_labels_have_all_words_of_the_lock_service():
-    assert set(locks.REASONS) == set(FOR)
-    assert set(locks.STATES) == {state.value.replace(" ", "_") for state in State}
+    assert set(metrics.REASONS) == set(FOR)
+    assert set(metrics.STATES) == {state.value.replace(" ", "_") for state in State}

@@ -16,12 +16,12 @@ import pytest
 import dlm
 import vsync
 from dlm.cli import main as dlm_main
+from dlm.monitoring.metrics import LOCKS
 from tests.lab.ring_bench.failover.cables import RelayCables
 from tests.monitoring.stage import CONFIGS, Prometheus, becomes, exporter, get, promtool, samples, tool
 from tests.timers import LiveCluster
 from vsync import cli
 from vsync.monitoring.metrics import reader
-from vsync.monitoring.metrics.locks import LOCKS
 from vsync.monitoring.metrics.node import NODE
 
 pytestmark = [pytest.mark.live, pytest.mark.long]

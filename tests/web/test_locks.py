@@ -5,14 +5,14 @@ from contextlib import ExitStack, suppress
 import pytest
 
 import dlm
+from dlm.monitoring.one_lock import LockAddress
+from dlm.monitoring.page import Query
 from dlm.testing.clusters import MemoryCluster
 from tests.waiting import until
 from tests.web.farm import start_farm
 from tests.web.scene import Programs
 from vsync.monitoring.web.frame import frame
-from vsync.monitoring.web.locks import Query
 from vsync.monitoring.web.monitor import Monitor
-from vsync.monitoring.web.one_lock import LockAddress
 
 
 @pytest.fixture(scope="module")
@@ -51,7 +51,7 @@ def test_standbys_are_in_neither_the_graph_nor_the_waits_nor_the_total(monitor):
 
 
 def test_standbys_do_not_displace_shorter_waits(monitor, monkeypatch):
-    monkeypatch.setattr("vsync.monitoring.web.locks.MAX_WAITS", 2)
+    monkeypatch.setattr("dlm.monitoring.page.MAX_WAITS", 2)
     locks = monitor.snapshot()["locks"]
     assert (sum(wait["requests"] for wait in locks["waits"]), locks["total"], locks["standbys"]) == (2, 9, 3)
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from vsync.monitoring.web.one_lock import LockAddress, reasons
+from dlm.monitoring.one_lock import LockAddress, reasons
 
 NODES = {1: "a", 2: "b"}
 

@@ -6,10 +6,10 @@ import random
 from collections import Counter
 from itertools import pairwise
 
-from vsync.monitoring.web.locks import Query
-from vsync.monitoring.web.one_lock import LockAddress
+from dlm.monitoring.one_lock import LockAddress
+from dlm.monitoring.page import Query
+from dlm.monitoring.wait_graph import MAX_BOXES, wait_graph
 from vsync.monitoring.web.shared_answers import SEARCH_US, SharedAnswers
-from vsync.monitoring.web.wait_graph import MAX_BOXES, wait_graph
 
 
 def wait(program, name, *blockers, how="holds"):

@@ -11,11 +11,11 @@ from urllib.parse import urlsplit
 import pytest
 
 import dlm
+from dlm.monitoring.page import Query
 from tests.live.strangers import as_nobody
 from tests.waiting import until
 from tests.web.scene import ODD_SHOWN, Programs, get, web
 from vsync import cli
-from vsync.monitoring.web.locks import Query
 from vsync.monitoring.web.monitor import Monitor
 from vsync.monitoring.web.server import MAX_CONNECTIONS
 
@@ -77,8 +77,8 @@ def test_another_user_sees_what_the_daemon_shows_that_user(cluster):
 
 @pytest.mark.parametrize(("names", "spaces"), [(1, 32), (7, 1)])
 def test_pages_have_each_name_once(cluster, monkeypatch, names, spaces):
-    monkeypatch.setattr("vsync.monitoring.web.locks.PAGE_NAMES", names)
-    monkeypatch.setattr("vsync.monitoring.web.locks.PAGE_SPACES", spaces)
+    monkeypatch.setattr("dlm.monitoring.page.PAGE_NAMES", names)
+    monkeypatch.setattr("dlm.monitoring.page.PAGE_SPACES", spaces)
     found, after = [], ""
     with contextlib.closing(Monitor(cluster["a"].url, "test")) as monitor:
         until(lambda: not monitor.snapshot()["gone"])

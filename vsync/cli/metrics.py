@@ -9,12 +9,12 @@ from importlib.util import find_spec
 
 import click
 
+from dlm.types.recipe_names import MAX_NAME
 from vsync.cli.options import listen_address
 from vsync.errors import VsyncError
 from vsync.helpers.text_table import say
 from vsync.helpers.url import parse
 from vsync.ipc.socket_channel import url_of
-from vsync.types.status.recipes import MAX_NAME
 
 
 @click.command()

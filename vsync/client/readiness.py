@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from dlm.types.status import LockStatus
 from vsync.client.probe import Probe
-from vsync.types.status.locks import LockStatus
 
 _NOT_LIVE = {
     "not_running": "vsyncd is not running",

@@ -16,9 +16,9 @@ from dlm.errors import NotHeld
 from dlm.types.history import HeldAt, NameHistory
 from dlm.types.locks import Flag, Holder, LockInfo, Mode
 from dlm.types.names import name_bytes
+from dlm.types.recipe_names import recipe_of
 from dlm.types.why import Why, Withheld
 from vsync.ipc.reply import Reply
-from vsync.types.status.recipes import recipe_of
 
 LS_PAGE = 10_000  #: names in one request
 HISTORY_PAGE = 1000  #: events in one request; a node sends no more

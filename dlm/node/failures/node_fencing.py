@@ -29,7 +29,7 @@ from dlm.table.failures import EVERYWHERE
 from dlm.table.lockspace_options import FENCING
 from dlm.table.messages import Kind
 from dlm.table.node_fencing import FenceAttempt, fencer_of, last_attempt
-from vsync.types.status.locks import FencingRow
+from dlm.types.status import FencingRow
 from vsync.types.views import Member
 
 SECOND = 1_000_000

@@ -31,8 +31,8 @@ from dlm.table.copies.schedule import Stage
 from dlm.table.copies.table_copy import Replica, State
 from dlm.table.messages import Kind, Message, deflated, encode
 from dlm.table.names.directory import Placement
+from dlm.types.status_rows import NameRow
 from vsync.errors import Backpressure
-from vsync.types.status.rows import NameRow
 from vsync.types.views import NO_RING, Member, View
 
 PAGE_BYTES = 1 << 20  #: of one reply: half of what a frame to a client may have

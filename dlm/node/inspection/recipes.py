@@ -1,4 +1,4 @@
-"""Finds the semaphore or election that a lock belongs to, and its real holders (``vsync.types.status.recipes``)."""
+"""Finds the semaphore or election that a lock belongs to, and its real holders (``dlm.types.recipe_names``)."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from dlm.table.grants.lock import Lock
 from dlm.table.grants.resource import Resource
 from dlm.table.messages import key_of, split_key
 from dlm.table.table import Table
-from vsync.types.status.recipes import ELECTION, MAX_PERMITS, SEMAPHORE, SUFFIXES, gate_of, recipe_of
+from dlm.types.recipe_names import ELECTION, MAX_PERMITS, SEMAPHORE, SUFFIXES, gate_of, recipe_of
 
 
 def recipe_at(table: Table, resource: Resource) -> tuple[str, bytes] | None:

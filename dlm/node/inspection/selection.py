@@ -12,8 +12,8 @@ from dlm.table.grants.permits import ANCHOR
 from dlm.table.grants.resource import Resource
 from dlm.table.names.directory import PRIVATE
 from dlm.table.table import Table
-from vsync.types.status.recipes import SEMAPHORE, SUFFIXES
-from vsync.types.status.rows import NameRow
+from dlm.types.recipe_names import SEMAPHORE, SUFFIXES
+from dlm.types.status_rows import NameRow
 
 
 class Selection(NamedTuple):

@@ -20,7 +20,7 @@ from dlm.protocol import arguments
 from dlm.table.messages import key_of
 from dlm.table.names import past
 from dlm.table.names.directory import Placement
-from vsync.types.status.locks import LockStatus
+from dlm.types.status import LockStatus
 
 Args = Mapping[str, Any]
 Verb = Callable[[LockNode, int, int, Args], None]

@@ -31,8 +31,8 @@ from dlm.table.grants.resource import Resource
 from dlm.table.messages import split_key
 from dlm.table.names.history import PLACEMENTS
 from dlm.table.table import Table
-from vsync.types.status.recipes import SEMAPHORE
-from vsync.types.status.rows import Explained
+from dlm.types.recipe_names import SEMAPHORE
+from dlm.types.status_rows import Explained
 
 MAX_WAITS = 20  #: waiting locks of one name
 MAX_BLOCKERS = 10  #: of one of them

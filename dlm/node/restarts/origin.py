@@ -7,8 +7,8 @@ from collections.abc import Callable
 from dlm.table.copies.provisional import newest_table_view
 from dlm.table.copies.saved_table import saved_summaries
 from dlm.table.copies.surviving_state import ViewDecision
+from dlm.types.status import TableOrigin
 from vsync.quorum.policy import newest_primary
-from vsync.types.status.locks import TableOrigin
 from vsync.types.views import NO_RING, View
 
 

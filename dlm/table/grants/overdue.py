@@ -14,7 +14,7 @@ from dlm.protocol.modes import EX, NL, PERMIT, PW
 from dlm.table.grants.lock import Lock
 from dlm.table.grants.lock_counts import CONFLICTS, UNITS, mask_of
 from dlm.table.grants.resource import Resource
-from vsync.types.status.recipes import gate_of
+from dlm.types.recipe_names import gate_of
 
 NOT_TIMED = 1 << 62  #: In place of the time at which a lock became overdue, until the node has looked at it.
 

@@ -27,7 +27,7 @@ from dlm.table.grants.resource import Resource
 from dlm.table.members import Membership
 from dlm.table.names.directory import HANDOVER, PRIVATE, SHARED
 from dlm.table.turn_budget import ITEM_COST
-from vsync.types.status.recipes import ANCHOR_SESSION, gate_of
+from dlm.types.recipe_names import ANCHOR_SESSION, gate_of
 
 if TYPE_CHECKING:
     from dlm.table.state import TableState

@@ -9,9 +9,9 @@ import pytest
 
 import dlm
 from dlm.cli import main
+from dlm.monitoring.metrics import LOCKS
 from tests.waiting import until
 from vsync.monitoring.health import longest_wait
-from vsync.monitoring.metrics.locks import LOCKS
 
 
 @pytest.fixture

@@ -11,12 +11,12 @@ import pytest
 
 import dlm
 from dlm.client.session import flows
+from dlm.monitoring import one_lock
 from dlm.table.grants.pins import Purpose
 from dlm.testing.clusters import MemoryCluster
 from dlm.types.periods import Periods, decode_record
+from dlm.types.recipe_names import pinned_for
 from tests.in_loop import in_loop
-from vsync.monitoring.web import one_lock
-from vsync.types.status.recipes import pinned_for
 
 HOUR, DAY = 3600, 86_400
 NOON = datetime(2030, 1, 1, 12, tzinfo=UTC).timestamp()

@@ -40,11 +40,11 @@ from dlm.table.messages import Kind, key_of
 from dlm.table.multilock import keys_of
 from dlm.table.names.packing import contents
 from dlm.table.state import TableState
+from dlm.types.recipe_names import gate_of
 from tests.lab.locks.linear import fence_text
 from tests.lab.locks.simulated_clients import Handle, Operation, split_name
 from tests.lab.locks.table_watch import Entered
 from vsync.testing.violation import Violation
-from vsync.types.status.recipes import gate_of
 from vsync.types.views import RingId, View
 
 if TYPE_CHECKING:

@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any, cast
 
+from dlm.types.status import LockStatus, ServiceFinding
+from dlm.types.status_rows import Blocker, WaitReason
 from vsync.helpers.text import as_word, break_command, dlm_command, duration, process_text, setting, shell_words
 from vsync.monitoring.health.finding import (
     CHECKS,
@@ -22,9 +24,7 @@ from vsync.monitoring.health.finding import (
 )
 from vsync.monitoring.health.remedies import CODES, with_remedy
 from vsync.monitoring.health.steps import Site
-from vsync.types.status.locks import LockStatus, ServiceFinding
 from vsync.types.status.node import NodeListStatus, Status
-from vsync.types.status.rows import Blocker, WaitReason
 
 #: By what grants wait for: check, level, and the seconds for which that is normal. The rest ends by itself.
 _WAITS = {

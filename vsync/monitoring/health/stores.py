@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from dlm.types.status import ServiceFinding
 from vsync.helpers.text import duration
 from vsync.monitoring.health.finding import Diagnosis, critical, is_primary, names, warning
-from vsync.types.status.locks import ServiceFinding
 from vsync.types.status.node import Status
 from vsync.types.status.states import LOSSES
 from vsync.types.status.stores import STALLED_US, StoreStatus

@@ -9,11 +9,11 @@ from typing import TypeVar
 from prometheus_client import core
 from prometheus_client.registry import Collector
 
+from dlm.monitoring.jobs import JOBS, JobReader
+from dlm.monitoring.metrics import LOCKS
 from vsync.client.probe import Probe
 from vsync.client.readiness import TROUBLES, why_not_ready
 from vsync.monitoring.health import CHECKS, Finding, Level, findings, level, unreachable
-from vsync.monitoring.metrics.jobs import JOBS, JobReader
-from vsync.monitoring.metrics.locks import LOCKS
 from vsync.monitoring.metrics.metric import Metric, one_of
 from vsync.monitoring.metrics.node import NODE
 

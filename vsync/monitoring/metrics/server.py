@@ -11,10 +11,10 @@ from typing import Any
 from prometheus_client import CollectorRegistry
 from prometheus_client.exposition import choose_encoder
 
+from dlm.monitoring.jobs import JobReader
 from vsync.client.readiness import why_not_live, why_not_ready
 from vsync.ipc.bounded_server import BoundedServer
 from vsync.monitoring.metrics.collector import StatusCollector
-from vsync.monitoring.metrics.jobs import JobReader
 from vsync.monitoring.metrics.reader import Reader
 
 MAX_CONNECTIONS = 64

@@ -5,6 +5,9 @@ from __future__ import annotations
 import contextlib
 from typing import Any
 
+from dlm.monitoring.one_lock import LockAddress
+from dlm.monitoring.page import LockReader, Query
+from dlm.monitoring.wait_graph import wait_graph
 from vsync.client.probe import probe
 from vsync.errors import VsyncError
 from vsync.helpers.clock import boot_us
@@ -14,9 +17,6 @@ from vsync.ipc.channel import Channel
 from vsync.ipc.socket_channel import connect, url_of
 from vsync.monitoring.health import findings, level, unreachable
 from vsync.monitoring.web.cluster import Row, describe
-from vsync.monitoring.web.locks import LockReader, Query
-from vsync.monitoring.web.one_lock import LockAddress
-from vsync.monitoring.web.wait_graph import wait_graph
 from vsync.types.status.node import Status
 
 STATUS_S = 1.0

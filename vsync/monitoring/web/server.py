@@ -13,9 +13,9 @@ from importlib.resources import files
 from typing import Any
 from urllib.parse import parse_qsl, urlsplit
 
+from dlm.monitoring.one_lock import LockAddress
+from dlm.monitoring.page import Query
 from vsync.ipc.bounded_server import BoundedServer
-from vsync.monitoring.web.locks import Query
-from vsync.monitoring.web.one_lock import LockAddress
 from vsync.monitoring.web.shared_answers import SharedAnswers
 
 MAX_CONNECTIONS = 128

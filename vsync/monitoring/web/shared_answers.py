@@ -6,11 +6,11 @@ import threading
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from dlm.monitoring.one_lock import LockAddress
+from dlm.monitoring.page import Query
 from vsync.helpers.clock import boot_us
 from vsync.monitoring.web.cluster import Row
-from vsync.monitoring.web.locks import Query
 from vsync.monitoring.web.monitor import Monitor
-from vsync.monitoring.web.one_lock import LockAddress
 
 SNAPSHOT_US = 1_000_000  #: between two snapshots
 SEARCH_US = 250_000  #: between any search and a new one

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Literal, NotRequired, TypedDict
 
+from dlm.types.status import LockStatus
 from vsync.types.status.declared import Declared
-from vsync.types.status.locks import LockStatus
 from vsync.types.status.problem import ProblemRow
 from vsync.types.status.states import StatesStatus
 from vsync.types.status.stores import StoreStatus

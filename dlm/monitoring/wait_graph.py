@@ -8,9 +8,9 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Hashable, Sequence
 
+from dlm.monitoring.graph_layout import Layout
+from dlm.types.recipe_names import SEMAPHORE
 from vsync.monitoring.web.cluster import Row
-from vsync.monitoring.web.graph_layout import Layout
-from vsync.types.status.recipes import SEMAPHORE
 
 MAX_BOXES = 24  #: no further lock is drawn once there are so many
 CROWD = 3  #: so many requests for one lock share a box, if their programs appear nowhere else

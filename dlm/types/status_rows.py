@@ -74,7 +74,7 @@ class Blocker(Party):
 
 
 class RecipeWait(TypedDict):
-    """The semaphore or election in which a request waits; see ``vsync.types.status.recipes``."""
+    """The semaphore or election in which a request waits; see ``dlm.types.recipe_names``."""
 
     kind: str
     name: str

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from dlm.types.status import LockStatus
 from vsync.monitoring.metrics.metric import Metric, one_of, seconds
-from vsync.types.status.locks import LockStatus
 
 STATES = ("running", "no_quorum", "catching_up", "joining")
 REASONS = (

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import NotRequired, TypedDict
 
-from vsync.types.status.rows import Blocker, RecipeWait, WaitReason
+from dlm.types.status_rows import Blocker, RecipeWait, WaitReason
 
 
 class ServiceFinding(TypedDict):

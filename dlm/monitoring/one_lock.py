@@ -8,11 +8,11 @@ from datetime import UTC, datetime
 from typing import Any, NamedTuple
 from urllib.parse import quote, unquote_to_bytes
 
+from dlm.types.recipe_names import JOB, is_pin, last_run, pinned_for
+from dlm.types.status_rows import Explained, LockRow, NameRow, WaitReason
 from vsync.helpers.clock import boot_us
 from vsync.helpers.text import duration
 from vsync.monitoring.web.cluster import Row
-from vsync.types.status.recipes import JOB, is_pin, last_run, pinned_for
-from vsync.types.status.rows import Explained, LockRow, NameRow, WaitReason
 
 MAX_QUEUE = 100  #: holders that are shown, and as many waiting requests
 MAX_EVENTS = 50

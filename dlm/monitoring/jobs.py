@@ -7,13 +7,13 @@ import threading
 import time
 from collections.abc import Sequence
 
+from dlm.types.recipe_names import last_run
+from dlm.types.status_rows import NameRow
 from vsync.errors import RequestFailed, VsyncError
 from vsync.ipc.channel import Channel
 from vsync.ipc.socket_channel import connect
 from vsync.monitoring.metrics import reader
 from vsync.monitoring.metrics.metric import Metric
-from vsync.types.status.recipes import last_run
-from vsync.types.status.rows import NameRow
 
 Successes = dict[tuple[str, str], float]  #: Unix times, by lockspace and name
 

@@ -5,12 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import NamedTuple, TypeVar
 
-from vsync.errors import RequestFailed
-from vsync.helpers.clock import boot_us
-from vsync.helpers.text import duration
-from vsync.ipc.channel import Channel
-from vsync.monitoring.web.cluster import Row
-from vsync.monitoring.web.one_lock import (
+from dlm.monitoring.one_lock import (
     MAX_EVENTS,
     LockAddress,
     events,
@@ -21,7 +16,7 @@ from vsync.monitoring.web.one_lock import (
     suspended,
     who,
 )
-from vsync.types.status.recipes import (
+from dlm.types.recipe_names import (
     MAX_PERMITS,
     SEMAPHORE,
     SUFFIXES,
@@ -33,7 +28,12 @@ from vsync.types.status.recipes import (
     pinned_for,
     recipe_of,
 )
-from vsync.types.status.rows import LockRow, NameRow, SpaceRow, Wait, Waits
+from dlm.types.status_rows import LockRow, NameRow, SpaceRow, Wait, Waits
+from vsync.errors import RequestFailed
+from vsync.helpers.clock import boot_us
+from vsync.helpers.text import duration
+from vsync.ipc.channel import Channel
+from vsync.monitoring.web.cluster import Row
 
 MAX_WAITS = 200
 MAX_WITH_STANDBYS = 1000  #: the most that a daemon lists

@@ -1,0 +1,1 @@
+"""What the tools of ``vsync`` show of locks."""
