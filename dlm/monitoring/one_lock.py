@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 from urllib.parse import quote, unquote_to_bytes
 
 from dlm.types.recipe_names import JOB, is_pin, last_run, pinned_for
-from dlm.types.status_rows import Explained, LockRow, NameRow, WaitReason
+from dlm.types.status import Explained, LockRow, NameRow, WaitReason
 from vsync.helpers.clock import boot_us
 from vsync.helpers.text import duration
 from vsync.monitoring.web.cluster import Row

@@ -28,7 +28,7 @@ from dlm.types.recipe_names import (
     pinned_for,
     recipe_of,
 )
-from dlm.types.status_rows import LockRow, NameRow, SpaceRow, Wait, Waits
+from dlm.types.status import LockRow, NameRow, SpaceRow, Wait, Waits
 from vsync.errors import RequestFailed
 from vsync.helpers.clock import boot_us
 from vsync.helpers.text import duration

@@ -12,7 +12,7 @@ from dlm.table.grants.lock_counts import CONFLICTS, UNITS
 from dlm.table.messages import split_key
 from dlm.table.names.packing import contents
 from dlm.table.table import Table
-from dlm.types.status_rows import LockRow
+from dlm.types.status import LockRow
 from vsync.service import Credentials
 
 MAX_NAMED = 3  #: holders in one refusal

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import NotRequired, TypedDict
 
-from dlm.types.status_rows import Blocker, RecipeWait, WaitReason
-
 
 class ServiceFinding(TypedDict):
     """What a service wants ``vsync check`` to report."""
@@ -104,3 +102,166 @@ class LockStatus(Waiting):
     grants_wait_ms: int
     #: ``None`` before the first primary view.
     table_origin: TableOrigin | None
+
+
+# -- status rows -----------------------------------------------------------------------------------------------
+# The rows of locks, waits and lockspaces in the replies of the lock service (docs/ipc.md).
+
+
+class Holder(TypedDict):
+    """A lock in the history of a name."""
+
+    node: int
+    session: int
+    h: int
+    mode: str | None  #: ``None`` before its first grant
+    asked: str
+    fence: int
+    pid: int
+    name: str  #: of the program
+
+
+class LockRow(Holder):
+    """A lock in a queue of a name."""
+
+    since_us: int  #: by the boot clock of the node that replies
+    orphan: bool
+    cached: bool
+    kept: NotRequired[bool]
+    parked: NotRequired[bool]  #: a kept lock between two sessions; its node is 0
+    together: list[bytes]  #: the names of its multi-lock
+    permit: NotRequired[int]  #: not in replies: the live page adds it to the holders of a semaphore
+
+
+class NameRow(TypedDict):
+    """Of ``ls`` and ``show``. From ``mode`` on all is ``None`` if only another node knows it."""
+
+    name: bytes
+    space: str
+    state: str
+    owner: int | None
+    mode: str | None
+    holders: list[LockRow] | None
+    converting: list[LockRow] | None
+    waiters: list[LockRow] | None
+    fence: int | None
+    value_valid: bool | None
+    value: NotRequired[bytes | None]
+
+
+class NameSummary(TypedDict):
+    """The reply to ``summary``."""
+
+    holders: list[LockRow]  #: except those in NL
+    waiting_sessions: int
+    value: bytes
+    suspended: list[LockRow]  #: they hinder nobody, and their programs can still resume them
+
+
+class Party(TypedDict):
+    """A lock that waits, or that another one waits for."""
+
+    node: int
+    session: int
+    h: int
+    pid: int
+    program: str
+    mode: str | None
+    asked: str | None
+    fence: int
+    orphan: bool
+
+
+class Blocker(Party):
+    how: str  #: "holds" or "ahead"
+
+
+class RecipeWait(TypedDict):
+    """The semaphore or election in which a request waits; see ``dlm.types.recipe_names``."""
+
+    kind: str
+    name: str
+    holders: list[Blocker]  #: the leader, or holders of permits
+    others: int  #: holders that are not listed
+
+
+class Wait(Party):
+    space: str
+    name: bytes
+    waited_us: int
+    ahead: int
+    by: list[Blocker]
+    others: int  #: blockers that are not in ``by``
+    recipe: NotRequired[RecipeWait]
+    job: NotRequired[bool]  #: the name is that of a periodic job, so the request is a standby
+
+
+class Explained(Party):
+    """A lock in the reply to ``why``."""
+
+    name: bytes
+    space: str
+    xid: int
+    held_us: int | None
+    # Of one that waits:
+    waited_us: NotRequired[int]
+    by: NotRequired[list[Explained]]
+    others: NotRequired[int]
+    together: NotRequired[list[bytes]]
+    again: NotRequired[bool]
+    # Of one that waits for a permit:
+    semaphore: NotRequired[bytes]
+    permit_holders: NotRequired[list[Explained]]
+    # Of one that blocks it:
+    how: NotRequired[str]
+    then: NotRequired[list[Explained]]
+
+
+#: Why a node defers grants.
+WaitReason = TypedDict("WaitReason", {
+    "for": str, "node": int | None, "nodes": list[int], "space": str | None, "since_us": int | None,
+    "until_us": int | None, "text": str, "remedy": str,
+})  # fmt: skip
+
+
+class Waits(TypedDict):
+    """The reply to ``waits``."""
+
+    waits: list[Wait]
+    total: int
+    hidden: int
+    withheld: list[WaitReason]
+
+
+class DeadlockStep(TypedDict):
+    """A request in a cycle."""
+
+    name: bytes
+    space: str
+    node: int
+    session: int
+    pid: int
+    program: str
+    mode: str | None
+    asked: str | None
+
+
+class HeldRow(TypedDict):
+    """A lock that keeps a drain from ending."""
+
+    space: str
+    name: str | None  #: ``None`` in a lockspace that the caller may not open
+    mode: str | None
+    pid: int
+    program: str
+    orphan: bool
+    fence: NotRequired[int]  #: 0 for an orphan, and for a hidden name. A node of 0.6.0 omits it
+
+
+class SpaceRow(TypedDict):
+    """Of ``space_ls``, which also has the options and more counts."""
+
+    name: str
+    permissions: int
+    created: int
+    names: int

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from dlm.monitoring import jobs
+from dlm.monitoring import metrics as jobs
 from dlm.monitoring import metrics as locks
 from docs.tools.text import markdown
 from vsync.monitoring.metrics import collector, node

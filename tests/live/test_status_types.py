@@ -11,7 +11,7 @@ import pytest
 import dlm
 import vsync
 from dlm.types import status as locks
-from dlm.types import status_rows
+from dlm.types import status as status_rows
 from tests.waiting import until
 from vsync.types.status import node
 

@@ -7,14 +7,14 @@ from pathlib import Path
 
 import pytest
 
-from dlm.monitoring import jobs, metrics
+from dlm.monitoring import metrics
 from dlm.node.requests.wait_reasons import FOR
 from dlm.table.copies.table_copy import State
 from tests.monitoring.stage import CONFIGS, ROOT, RULES, promtool
 from vsync.monitoring.health import CHECKS
 from vsync.monitoring.metrics import collector, node
 
-METRICS = (*collector.DAEMON, *collector.CHECK, *node.NODE, *metrics.LOCKS, *jobs.JOBS)
+METRICS = (*collector.DAEMON, *collector.CHECK, *node.NODE, *metrics.LOCKS, *metrics.JOBS)
 PAGE = (ROOT / "docs/monitoring.md").read_text()
 REFERENCE = (ROOT / "docs/reference/metrics.md").read_text()
 CASES = Path(__file__).with_name("alerts_test.yml")

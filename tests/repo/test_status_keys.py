@@ -9,13 +9,13 @@ from typing import is_typeddict
 
 import pytest
 
-from dlm.types import status, status_rows
+from dlm.types import status
 from vsync.monitoring.health.finding import Details
 from vsync.types.status import node, states, stores
 
 ROOT = Path(__file__).parents[2] / "vsync"
 READERS = [*ROOT.glob("health/*.py"), *ROOT.glob("metrics/*.py"), *ROOT.glob("web/[clm]*.py")]
-MODULES = status, node, status_rows, states, stores
+MODULES = status, node, status, states, stores
 TYPES = [each for module in MODULES for each in vars(module).values() if is_typeddict(each)]
 KEYS = {key for each in TYPES for key in each.__annotations__}
 OTHER_TEXT = {"Accept", ":", "after", "text"}  #: that is looked up in something else

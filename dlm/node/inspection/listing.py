@@ -14,7 +14,7 @@ from dlm.table.messages import split_key
 from dlm.table.names.directory import DirectoryEntry, Placement
 from dlm.table.names.packing import contents
 from dlm.table.table import Table
-from dlm.types.status_rows import LockRow, NameRow, NameSummary
+from dlm.types.status import LockRow, NameRow, NameSummary
 
 _FORMS = {Placement.PRIVATE: "private", Placement.SHARED: "shared", Placement.HANDOVER: "handover"}
 

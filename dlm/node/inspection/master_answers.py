@@ -13,7 +13,7 @@ from dlm.node.locks.cached_locks import CachedLocks, Uses
 from dlm.table.copies.table_copy import Replica
 from dlm.table.grants.resource import Key, Resource
 from dlm.table.names.directory import DirectoryEntry, Placement
-from dlm.types.status_rows import LockRow, NameRow
+from dlm.types.status import LockRow, NameRow
 
 ANSWER_BYTES = 1 << 16  #: of one message, unless its first name needs more
 

@@ -31,7 +31,7 @@ from dlm.table.copies.schedule import Stage
 from dlm.table.copies.table_copy import Replica, State
 from dlm.table.messages import Kind, Message, deflated, encode
 from dlm.table.names.directory import Placement
-from dlm.types.status_rows import NameRow
+from dlm.types.status import NameRow
 from vsync.errors import Backpressure
 from vsync.types.views import NO_RING, Member, View
 

@@ -13,7 +13,7 @@ from dlm.table.grants.resource import Resource
 from dlm.table.names.directory import PRIVATE
 from dlm.table.table import Table
 from dlm.types.recipe_names import SEMAPHORE, SUFFIXES
-from dlm.types.status_rows import NameRow
+from dlm.types.status import NameRow
 
 
 class Selection(NamedTuple):

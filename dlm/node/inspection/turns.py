@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 
 from dlm.node.inspection.selection import EVERYTHING, Selection
 from dlm.node.locks.cached_locks import Uses
-from dlm.types.status_rows import NameRow
+from dlm.types.status import NameRow
 
 AT_ONCE = 16  #: questions of one user that have begun in one lane
 LISTS_AT_ONCE = 2  #: the same for ``ls`` and ``waits``, whose unfinished replies take megabytes

@@ -21,8 +21,7 @@ from dlm.table.grants.resource import Resource
 from dlm.table.messages import split_key
 from dlm.types.names import name_text
 from dlm.types.recipe_names import ELECTION, JOB, stored_for
-from dlm.types.status import LongestWait, Waiting
-from dlm.types.status_rows import Blocker, Party, RecipeWait, Wait
+from dlm.types.status import Blocker, LongestWait, Party, RecipeWait, Wait, Waiting
 
 MAX_BLOCKERS = 4  #: in one row
 FOR_STATUS = 4096  #: requests among which the status looks for the oldest

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from dlm.node.locks.handles import Session
 from dlm.table.lockspaces import Spaces
-from dlm.types.status_rows import DeadlockStep
+from dlm.types.status import DeadlockStep
 
 
 def may_see(spaces: Spaces, client: Session | None, name: str) -> bool:

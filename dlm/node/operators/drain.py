@@ -25,8 +25,7 @@ from dlm.table.copies.table_copy import Replica
 from dlm.table.messages import LOCK, split_key
 from dlm.table.turn_budget import ITEM_COST
 from dlm.types.names import name_text
-from dlm.types.status import Draining
-from dlm.types.status_rows import HeldRow
+from dlm.types.status import Draining, HeldRow
 from vsync.quorum.policy import evaluate_without
 
 MAX_ROWS = 50  #: in one reply

@@ -16,7 +16,7 @@ from dlm.node.node import LockNode
 from dlm.node.requests import wait_reasons
 from dlm.protocol import arguments
 from dlm.table.messages import split_key
-from dlm.types.status_rows import Wait, Waits
+from dlm.types.status import Wait, Waits
 
 MAX_WAITS = 1000  #: in one reply
 LOOKS, ROWS = 1024, 64  #: requests that are looked at, and rows that are made, in one turn

@@ -32,7 +32,7 @@ from dlm.table.messages import split_key
 from dlm.table.names.history import PLACEMENTS
 from dlm.table.table import Table
 from dlm.types.recipe_names import SEMAPHORE
-from dlm.types.status_rows import Explained
+from dlm.types.status import Explained
 
 MAX_WAITS = 20  #: waiting locks of one name
 MAX_BLOCKERS = 10  #: of one of them

@@ -9,8 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any, cast
 
-from dlm.types.status import LockStatus, ServiceFinding
-from dlm.types.status_rows import Blocker, WaitReason
+from dlm.types.status import Blocker, LockStatus, ServiceFinding, WaitReason
 from vsync.helpers.text import as_word, break_command, dlm_command, duration, process_text, setting, shell_words
 from vsync.monitoring.health.finding import (
     CHECKS,

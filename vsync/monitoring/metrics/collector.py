@@ -9,8 +9,7 @@ from typing import TypeVar
 from prometheus_client import core
 from prometheus_client.registry import Collector
 
-from dlm.monitoring.jobs import JOBS, JobReader
-from dlm.monitoring.metrics import LOCKS
+from dlm.monitoring.metrics import JOBS, LOCKS, JobReader
 from vsync.client.probe import Probe
 from vsync.client.readiness import TROUBLES, why_not_ready
 from vsync.monitoring.health import CHECKS, Finding, Level, findings, level, unreachable

@@ -11,7 +11,7 @@ from typing import Any
 from prometheus_client import CollectorRegistry
 from prometheus_client.exposition import choose_encoder
 
-from dlm.monitoring.jobs import JobReader
+from dlm.monitoring.metrics import JobReader
 from vsync.client.readiness import why_not_live, why_not_ready
 from vsync.ipc.bounded_server import BoundedServer
 from vsync.monitoring.metrics.collector import StatusCollector
