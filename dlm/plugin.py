@@ -1,4 +1,7 @@
-"""The entry point in the group ``vsync.services``, by which ``vsyncd`` finds the lock manager."""
+"""The entry point in the group ``vsync.services``, by which ``vsyncd`` and the tools find the lock manager.
+
+Each function imports its own part, so that neither side loads what only the other needs.
+"""
 
 from __future__ import annotations
 
@@ -6,17 +9,27 @@ import contextlib
 import grp
 import pwd
 from dataclasses import replace
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from dlm.node.service import DlmService
-from vsync.service import Service
-from vsync.types.views import ClusterConfig
+if TYPE_CHECKING:
+    from vsync.monitoring.extension import Extension
+    from vsync.service import Service
+    from vsync.types.views import ClusterConfig
 
-__all__ = ["service"]
+__all__ = ["monitoring_part", "service"]
+
+
+def monitoring_part() -> Extension:
+    """Return what the commands of ``vsync`` need to show and drain locks."""
+    from dlm import monitoring
+
+    return monitoring
 
 
 def service(config: ClusterConfig) -> Service:
     """Return a new lock manager for a node. It is pure, so the names of users and groups are looked up here."""
+    from dlm.node.service import DlmService
+
     section = config.sections.get(DlmService.name, {})
     if isinstance(spaces := section.get("lockspace"), dict):
         section = {**section, "lockspace": {name: _with_numbers(table) for name, table in spaces.items()}}

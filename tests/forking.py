@@ -189,7 +189,7 @@ def preload():
     # Otherwise each daemon would search all installed packages for its services.
     importlib.metadata.entry_points = functools.cache(importlib.metadata.entry_points)
     importlib.metadata.entry_points(group="vsync.services")
-    names = ["vsync.daemon", "dlm.plugin", "rich.console", "rich.table", "encodings.idna"]
+    names = ["vsync.daemon", "dlm.plugin", "dlm.node.service", "rich.console", "rich.table", "encodings.idna"]
     for package in PRELOADED_PACKAGES:
         path = importlib.import_module(package).__path__
         names += [module.name for module in pkgutil.walk_packages(path, f"{package}.")]

@@ -7,9 +7,9 @@ from typing import Any
 
 import click
 
-from vsync.cli.options import EXIT_ERROR, daemon_options, print_json, seconds
 from vsync.client.client import Client, connect
 from vsync.errors import VsyncError
+from vsync.helpers.json_output import json_text
 from vsync.helpers.text import as_word, break_command, process_text
 from vsync.helpers.text_table import say
 
@@ -20,25 +20,8 @@ WAY_BACK = "The node is still draining; run vsync drain --undo to cancel the dra
 Report = dict[str, Any]
 
 
-@click.command()
-@daemon_options
-@click.option(
-    "--timeout",
-    type=seconds,
-    default="60s",
-    show_default=True,
-    help="How long to wait for the locks to be released.",
-)
-@click.option("--undo", is_flag=True, help="Stop draining, and grant locks again.")
-def drain(url: str | None, as_json: bool, timeout: float, undo: bool) -> int:
-    """Stop granting locks on this node, and wait for its holders to release theirs.
-
-    Use this command to prepare for a restart. Cached locks are returned to the node, and waiting requests are
-    withdrawn. The node remains a member, and keeps draining until you restart it or pass --undo. If [timing]
-    keep_ms is set, the command does not wait for locks that can be kept, because they survive the restart.
-
-    The exit code is 0 once a restart would lose no locks, or 1 if the timeout expires first.
-    """
+def drain_node(url: str | None, as_json: bool, timeout: float, undo: bool) -> bool:
+    """Return True if the node is drained, or if the drain was undone as requested."""
     with connect(url, "vsync") as client:
         report, node = _ask(client, not undo), as_word(client.node)
         if not undo:
@@ -47,7 +30,7 @@ def drain(url: str | None, as_json: bool, timeout: float, undo: bool) -> int:
             report = _wait(client, report, timeout)
     drained = bool(report["draining"]) and not report["held"]
     if as_json:
-        print_json({"drained": drained, **report})
+        click.echo(json_text({"drained": drained, **report}, indent=2))
     elif undo:
         say(f"node {node} grants locks again")
     elif drained and (kept := report.get("kept")):
@@ -62,7 +45,7 @@ def drain(url: str | None, as_json: bool, timeout: float, undo: bool) -> int:
         say(WAY_BACK, err=True)
     else:
         say("vsync: the drain was cancelled by another command", err=True)
-    return 0 if undo or drained else EXIT_ERROR
+    return undo or drained
 
 
 def _ask(client: Client, on: bool | None = None) -> Report:

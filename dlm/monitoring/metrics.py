@@ -1,25 +1,41 @@
-"""The metrics of the lock service, from its part of the status."""
+"""The metrics of the lock service: from its part of the status, and from the records of jobs."""
 
 from __future__ import annotations
 
 import contextlib
 import threading
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from typing import Any
 
 from dlm.types.recipe_names import last_run
-from dlm.types.status import LockStatus, NameRow
+from dlm.types.status import LockStatus, NameRow, lock_status
 from vsync.errors import RequestFailed, VsyncError
 from vsync.ipc.channel import Channel
 from vsync.ipc.socket_channel import connect
+from vsync.monitoring.extension import Scrape
 from vsync.monitoring.metrics import reader
 from vsync.monitoring.metrics.metric import Metric, one_of, seconds
+from vsync.types.status.node import Status
 
 STATES = ("running", "no_quorum", "catching_up", "joining")
 REASONS = (
     "quorum", "catch-up", "transfer", "lease", "leaving", "draining", "horizon", "fencing", "recovery", "delay",
     "disks", "stable",
 )  # fmt: skip
+
+
+def scraper(url: str | None, space: str, jobs: Sequence[str]) -> Scrape:
+    """Return the function that yields the metrics for a status, each group with what it reads."""
+    records = JobReader(url, space, jobs)
+
+    def scrape(status: Status) -> Iterator[tuple[Sequence[Metric[Any]], object]]:
+        if (locks := lock_status(status)) is not None:
+            yield LOCKS, locks
+            if locks["state"] == "running":  # otherwise its table may lack the records
+                yield JOBS, records.read()
+
+    return scrape
 
 
 def _deferred_since(locks: LockStatus) -> dict[str, float | None]:

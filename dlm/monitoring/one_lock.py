@@ -9,10 +9,11 @@ from typing import Any, NamedTuple
 from urllib.parse import quote, unquote_to_bytes
 
 from dlm.types.recipe_names import JOB, is_pin, last_run, pinned_for
-from dlm.types.status import Explained, LockRow, NameRow, WaitReason
+from dlm.types.status import Explained, LockRow, NameRow
 from vsync.helpers.clock import boot_us
 from vsync.helpers.text import duration
-from vsync.monitoring.web.cluster import Row
+from vsync.monitoring.extension import Row
+from vsync.types.status.node import WaitReason
 
 MAX_QUEUE = 100  #: holders that are shown, and as many waiting requests
 MAX_EVENTS = 50
@@ -46,6 +47,10 @@ class LockAddress(NamedTuple):
     def path(self) -> str:
         """Its part of the page's address: ``default/db/orders``."""
         return f"{quote(self.space, safe='')}/{quote(self.name)}"
+
+    def subject(self) -> Row:
+        """The page shows name and lockspace even without an answer."""
+        return self._asdict()
 
 
 def node_name(nodes: Nodes, node: int) -> str:

@@ -1,8 +1,10 @@
-"""Waits and names, from the verbs of the lock service. Value blocks are never passed on."""
+"""Waits and names for ``vsync web`` and ``vsync top``. Value blocks are never passed on."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
+from importlib.resources import files
+from importlib.resources.abc import Traversable
 from typing import NamedTuple, TypeVar
 
 from dlm.monitoring.one_lock import (
@@ -16,6 +18,7 @@ from dlm.monitoring.one_lock import (
     suspended,
     who,
 )
+from dlm.monitoring.wait_graph import wait_graph
 from dlm.types.recipe_names import (
     MAX_PERMITS,
     SEMAPHORE,
@@ -28,12 +31,13 @@ from dlm.types.recipe_names import (
     pinned_for,
     recipe_of,
 )
-from dlm.types.status import LockRow, NameRow, SpaceRow, Wait, Waits
+from dlm.types.status import LockRow, NameRow, SpaceRow, Wait, Waits, lock_status
 from vsync.errors import RequestFailed
 from vsync.helpers.clock import boot_us
 from vsync.helpers.text import duration
 from vsync.ipc.channel import Channel
-from vsync.monitoring.web.cluster import Row
+from vsync.monitoring.extension import Row
+from vsync.types.status.node import Status
 
 MAX_WAITS = 200
 MAX_WITH_STANDBYS = 1000  #: the most that a daemon lists
@@ -65,6 +69,32 @@ class Query(NamedTuple):
             raise ValueError(node)
         return cls(fields.get("text", ""), bytes.fromhex(fields.get("space", "")).decode(), after, node)
 
+    def subject(self) -> Row:
+        """The page remembers what it has searched for."""
+        return {}
+
+
+def page_files() -> Traversable:
+    """Return the folder of the scripts that draw locks and waits."""
+    return files("dlm.monitoring") / "static"
+
+
+def figures(status: Status) -> tuple[int | None, int | None]:
+    """Return the numbers of table entries and of this node's grants."""
+    locks = lock_status(status)
+    return (locks.get("names"), locks.get("grants")) if locks else (None, None)
+
+
+def question(path: str, fields: Mapping[str, str]) -> Query | LockAddress:
+    """Read the URL of a request by the page. Raises ``ValueError``."""
+    return LockAddress.parse(fields.get("path", "")) if path == "/lock" else Query.parse(fields)
+
+
+def page_reader(channel: Channel, status: Status, public: bool) -> LockReader | None:
+    """Return ``None`` if the node runs no lock service."""
+    nodes = {row["id"]: row["name"] for row in status["nodes"]}
+    return None if lock_status(status) is None else LockReader(channel, nodes, public)
+
 
 class LockReader:
     """Asks one session. Its methods raise what ``Channel.call`` raises."""
@@ -75,8 +105,8 @@ class LockReader:
         self._nodes = nodes
         self._public = public
 
-    def waits(self) -> Row:
-        """Return the longest waits, the number of all, and the lockspaces. Standby candidates are only counted."""
+    def overview(self) -> Row:
+        """Return the longest waits, their graph and the lockspaces. Standby candidates are only counted."""
         spaces = self._spaces()
         answer: Waits = self._channel.call("dlm", "waits", {"limit": MAX_WAITS}, ANSWER_S)
         if answer["total"] > MAX_WAITS and any(map(is_standby, answer["waits"])):  # they displace shorter waits
@@ -85,15 +115,21 @@ class LockReader:
         standbys = len(answer["waits"]) - len(blocked)
         shown = self._permitted(blocked, spaces)
         rows = in_recipe_terms(shown)
+        waits = _merged([self._wait(row) for row in rows[:MAX_WAITS]])
         return {
-            "waits": _merged([self._wait(row) for row in rows[:MAX_WAITS]]),
+            "waits": waits,
             "total": answer["total"] + answer["hidden"] - standbys - (len(shown) - len(rows)),
             "hidden": answer["hidden"] + len(blocked) - len(shown),
             "standbys": standbys,
             "spaces": [{"name": name, "key": name.encode().hex()} for name in sorted(spaces)],
+            "graph": wait_graph(waits),
         }
 
-    def find(self, query: Query) -> Row:
+    def answer(self, question: Query | LockAddress) -> Row:
+        """Return a page of names, or the view of one lock."""
+        return self._find(question) if isinstance(question, Query) else self._lock(question)
+
+    def _find(self, query: Query) -> Row:
         """Return one page of names. ``next`` is the ``after`` of the next page, if there may be one."""
         spaces, (first, after) = self._spaces(), query.after
         used = sorted(name for name, row in spaces.items() if row["names"] and name >= first)
@@ -119,7 +155,7 @@ class LockReader:
         names = self._permitted([self._with_permits(row) for row in rows], spaces) if gates else rows
         return {"names": [self._name(row, query.node) for row in names], "next": following, "closed": closed}
 
-    def lock(self, address: LockAddress) -> Row:
+    def _lock(self, address: LockAddress) -> Row:
         """Return queue, reasons and history of one name; or why it is ``missing``."""
         before, args = self._spaces(), address._asdict()
         if address.space not in before:

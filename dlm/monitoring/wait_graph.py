@@ -11,7 +11,7 @@ from itertools import pairwise
 from typing import NamedTuple
 
 from dlm.types.recipe_names import SEMAPHORE
-from vsync.monitoring.web.cluster import Row
+from vsync.monitoring.extension import Row
 
 MAX_BOXES = 24  #: no further lock is drawn once there are so many
 CROWD = 3  #: so many requests for one lock share a box, if their programs appear nowhere else

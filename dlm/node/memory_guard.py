@@ -22,9 +22,9 @@ from dlm.table.copies.table_copy import Replica
 from dlm.table.lockspaces import DEFAULT
 from dlm.table.messages import split_key
 from dlm.table.names.packing import contents
-from dlm.types.status import ServiceFinding
 from vsync.types import limits
 from vsync.types.limits import MemoryUse, user_of
+from vsync.types.status.node import ServiceFinding
 
 SHORT = "dlm.memory_short"
 NAME_BYTES = 2000  #: the load of a name, about that of a lock. It stands for the locks of other nodes, too

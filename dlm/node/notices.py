@@ -15,9 +15,9 @@ from dlm.node.lockspaces.owners import other_owners, without_room
 from dlm.node.operators.restart_size import full_restart_warnings, restart_warnings
 from dlm.table.copies.lease import leases_of
 from dlm.table.lockspace_options import ANSWERS, Options
-from dlm.types.status import ServiceFinding
 from vsync.helpers.text import as_word, duration, shell_words
 from vsync.quorum.counted_node_list import node_list_of
+from vsync.types.status.node import ServiceFinding
 from vsync.types.status.problem import Problem
 
 if TYPE_CHECKING:

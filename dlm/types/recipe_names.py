@@ -24,7 +24,6 @@ ANCHOR_SESSION = 1 << 34
 _ANNOUNCEMENT_SIZE = 20  #: the bytes of term, node and session that a leader writes before its identity
 _WANTED = {ELECTION: "leadership", SEMAPHORE: "permit"}
 _PERMIT = re.compile(rb"(.*/permits)/(?:0|[1-9][0-9]{0,3})", re.DOTALL)
-MAX_NAME = 300  #: bytes, as for any lock
 JOB, COUNTER, GROUP = "periodic job", "counter", "tooz group"
 _RECORD = re.compile(rb"ran ([-\d]{10}T[:.\d]{15}Z)( \(unfinished\))?")
 

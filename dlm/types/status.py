@@ -1,24 +1,13 @@
-"""The part of the status that is the lock service's: ``services.dlm``."""
+"""The status of the lock service (``services.dlm``) and the rows in its replies, as types (docs/ipc.md).
+
+At run time they are plain dictionaries. Times that end in ``_us`` are microseconds.
+"""
 
 from __future__ import annotations
 
-from typing import NotRequired, TypedDict
+from typing import NotRequired, TypedDict, cast
 
-
-class ServiceFinding(TypedDict):
-    """What a service wants ``vsync check`` to report."""
-
-    level: str
-    cause: str
-    check: NotRequired[str]
-    code: NotRequired[str]
-    remedy: NotRequired[str]
-    command: NotRequired[str]  #: if the remedy is a command for this node
-
-
-class Draining(TypedDict):
-    since_us: int
-    by: str
+from vsync.types.status.node import LockSummary, Status, WaitReason, lock_summary
 
 
 class TableOrigin(TypedDict):
@@ -47,7 +36,7 @@ class FencingRow(TypedDict):
 
 
 class LongestWait(TypedDict):
-    """In the lockspace ``default`` it has all keys of ``rows.Wait``, with the name as text."""
+    """In the lockspace ``default`` it has all keys of ``Wait``, with the name as text."""
 
     space: str
     waited_us: int
@@ -64,10 +53,7 @@ class Waiting(TypedDict):
     longest_blocked: LongestWait | None
 
 
-class LockStatus(Waiting):
-    state: str
-    notice: str
-    findings: list[ServiceFinding]
+class LockStatus(LockSummary, Waiting):
     ring: str
     applied: int
     names: int
@@ -76,7 +62,6 @@ class LockStatus(Waiting):
     handover: int
     spaces: int
     handles: int
-    keep_ms: int  #: 0: no lock is kept from now on
     kept: int  #: in the whole cluster, with the parked ones
     parked: int
     cleaning: bool
@@ -93,19 +78,20 @@ class LockStatus(Waiting):
     refusals: dict[str, int]
     lost: int
     broken: int
-    draining: Draining | None
     deferred: int
-    waiting: list[WaitReason]
     fences: list[FencingRow]
     generation: int
-    lease_left_ms: int
     grants_wait_ms: int
     #: ``None`` before the first primary view.
     table_origin: TableOrigin | None
 
 
-# -- status rows -----------------------------------------------------------------------------------------------
-# The rows of locks, waits and lockspaces in the replies of the lock service (docs/ipc.md).
+def lock_status(status: Status) -> LockStatus | None:
+    """Return this part of a node's status, if the node runs the lock service."""
+    return cast("LockStatus | None", lock_summary(status))
+
+
+# -- rows of locks, waits and lockspaces
 
 
 class Holder(TypedDict):
@@ -215,13 +201,6 @@ class Explained(Party):
     # Of one that blocks it:
     how: NotRequired[str]
     then: NotRequired[list[Explained]]
-
-
-#: Why a node defers grants.
-WaitReason = TypedDict("WaitReason", {
-    "for": str, "node": int | None, "nodes": list[int], "space": str | None, "since_us": int | None,
-    "until_us": int | None, "text": str, "remedy": str,
-})  # fmt: skip
 
 
 class Waits(TypedDict):

@@ -7,8 +7,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from dlm.monitoring import metrics as jobs
-from dlm.monitoring import metrics as locks
+from dlm.monitoring.metrics import JOBS, LOCKS
 from docs.tools.text import markdown
 from vsync.monitoring.metrics import collector, node
 from vsync.monitoring.metrics.metric import Metric
@@ -18,7 +17,7 @@ _LABEL = r"\{\{ \$(?:labels\.)?(\w+).*?\}\}"
 PARTS: dict[str, tuple[Metric[Any], ...]] = {
     "Health": (*collector.DAEMON, *collector.CHECK),
     "Node": node.NODE,
-    "Locks": (*locks.LOCKS, *jobs.JOBS),
+    "Locks": (*LOCKS, *JOBS),
 }
 
 

@@ -1,4 +1,4 @@
-"""What real daemons reply has the keys and types of ``vsync.types.status``."""
+"""What real daemons reply has the keys and types of ``vsync.types.status`` and ``dlm.types.status``."""
 
 from __future__ import annotations
 
@@ -11,14 +11,21 @@ import pytest
 import dlm
 import vsync
 from dlm.types import status as locks
-from dlm.types import status as status_rows
 from tests.waiting import until
 from vsync.types.status import node
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
 #: Their docstrings say that they have more keys.
-OPEN = {node.Services, node.Counters, node.NoFacts, node.ManualMembership, locks.LongestWait, status_rows.SpaceRow}
+OPEN = {
+    node.Services,
+    node.LockSummary,
+    node.Counters,
+    node.NoFacts,
+    node.ManualMembership,
+    locks.LongestWait,
+    locks.SpaceRow,
+}
 
 
 def faults(value, kind, where="") -> list[str]:
@@ -56,13 +63,14 @@ def test_status_and_rows(cluster):
         status = client.status()
         assert status["absent"]
         assert not faults(status, node.Status)
-        assert not faults(ask("dlm", "waits", {}), status_rows.Waits)
-        assert not faults(ask("dlm", "show", {"name": b"x"}), status_rows.NameRow)
-        assert not faults(ask("dlm", "why", {"name": b"x"})["waits"][0], status_rows.Explained)
-        assert not faults(ask("dlm", "space_ls", {})[0], status_rows.SpaceRow)
+        assert not faults(status["services"]["dlm"], locks.LockStatus)
+        assert not faults(ask("dlm", "waits", {}), locks.Waits)
+        assert not faults(ask("dlm", "show", {"name": b"x"}), locks.NameRow)
+        assert not faults(ask("dlm", "why", {"name": b"x"})["waits"][0], locks.Explained)
+        assert not faults(ask("dlm", "space_ls", {})[0], locks.SpaceRow)
 
 
 def test_the_check_finds_faults():
-    assert faults({"since_us": "5", "more": 1}, locks.Draining) == [
+    assert faults({"since_us": "5", "more": 1}, node.Draining) == [
         ".by is missing", ".more has no type", ".since_us is '5'",
     ]  # fmt: skip

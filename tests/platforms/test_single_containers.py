@@ -47,7 +47,7 @@ def test_every_module_imports(rig):
 
 def test_the_bytecode_is_complete_and_valid(rig):
     """The image's user cannot write it, so every command and health check would compile the source again."""
-    output = in_container(rig, "python3", "-v", "-c", "import vsync.daemon, dlm.plugin")
+    output = in_container(rig, "python3", "-v", "-c", "import vsync.daemon, dlm.plugin, dlm.node.service")
     loaded = [Path(each) for each in re.findall(r"(?m)^# code object from '?(/[^'\n]+)", output)]
     assert {(each.parts[1], each.suffix) for each in loaded} == {("opt", ".pyc"), ("usr", ".pyc")}
 

@@ -3,7 +3,7 @@
 import sys
 from pathlib import Path
 
-import dlm.plugin  # noqa: F401 - the daemon would import it after the wait
+import dlm.node.service  # noqa: F401 - the daemon would import it after the wait
 from vsync.daemon import main
 
 if __name__ == "__main__":

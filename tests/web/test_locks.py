@@ -33,12 +33,12 @@ def monitor(url):
 
 
 def listed(monitor, name):
-    (row,) = monitor.find(Query(name))["names"]
+    (row,) = monitor.answer(Query(name))["names"]
     return row
 
 
 def viewed(monitor, name):
-    return monitor.lock(LockAddress("default", name.encode()))
+    return monitor.answer(LockAddress("default", name.encode()))
 
 
 def test_standbys_are_in_neither_the_graph_nor_the_waits_nor_the_total(monitor):

@@ -87,13 +87,9 @@ class CountingMonitor:
         self.calls["snapshot"] += 1
         return {"taken_us": self.now}
 
-    def find(self, query):
-        self.calls["find"] += 1
-        return {"text": query.text}
-
-    def lock(self, address):
-        self.calls["lock"] += 1
-        return {"text": address.space}
+    def answer(self, question):
+        self.calls["find" if isinstance(question, Query) else "lock"] += 1
+        return {"text": question[0]}
 
 
 def calls_in_the_second_minute(viewers, question=Query):

@@ -72,7 +72,7 @@ def test_another_user_sees_what_the_daemon_shows_that_user(cluster):
     codecs.lookup("unicode_escape")  # that user may be unable to read Python's files
     with contextlib.closing(Monitor(cluster["a"].url, "test")) as monitor, as_nobody():
         until(lambda: monitor.snapshot()["locks"] and monitor.snapshot()["locks"].get("hidden") == 1)
-        assert monitor.find(Query("sal")) == {"names": [], "next": None, "closed": 1}
+        assert monitor.answer(Query("sal")) == {"names": [], "next": None, "closed": 1}
 
 
 @pytest.mark.parametrize(("names", "spaces"), [(1, 32), (7, 1)])
@@ -83,7 +83,7 @@ def test_pages_have_each_name_once(cluster, monkeypatch, names, spaces):
     with contextlib.closing(Monitor(cluster["a"].url, "test")) as monitor:
         until(lambda: not monitor.snapshot()["gone"])
         while after is not None:
-            page = monitor.find(Query.parse({"after": after}))
+            page = monitor.answer(Query.parse({"after": after}))
             found, after = found + [row["name"] for row in page["names"]], page["next"]
     assert found == [ODD_SHOWN, "salaries", "orders", *(f"row/{n:02}" for n in range(30)), "schema", r"\xff"]
 

@@ -17,22 +17,14 @@ from vsync.errors import VsyncError
 from vsync.helpers.option_types import time_type
 from vsync.helpers.text import one_line
 from vsync.ipc.socket_channel import connect
-from vsync.monitoring.health import (
-    Finding,
-    Level,
-    findings,
-    level,
-    longest_wait,
-    replicas,
-    short_stalls,
-    unreachable,
-)
+from vsync.monitoring.extension import load_extension
+from vsync.monitoring.health import Finding, Level, findings, level, replicas, short_stalls, unreachable
 from vsync.monitoring.health.finding import Diagnosis, is_primary
 from vsync.monitoring.health.network import closed_direct_paths
 from vsync.monitoring.health.remedies import with_remedy
 from vsync.monitoring.health.steps import Site, Step, alternatives
 from vsync.replicas.driver.replica_reports import survey
-from vsync.types.status.node import Status
+from vsync.types.status.node import Status, lock_summary
 
 WIDTH = 80
 CATCH_UP_S = 1.0  #: a replica lags if it needs longer to catch up
@@ -111,26 +103,9 @@ def _examine(
         found += [with_remedy(each, site) for each in _examine_replicas(host.url, status, timeout)]
         found += [with_remedy(each, site) for each in _examine_timers(host.url, status, timeout)]
     found += [with_remedy(each, site) for each in closed_direct_paths(status)]
-    if is_primary(status):
-        _update_tokens(host.url, status, timeout)
-    if wait := longest_wait(status, max_wait and max_wait * 1_000_000, site):
-        found.append(wait)
+    if (locks := lock_summary(status)) and locks.get("longest_blocked"):  # otherwise nothing is worth the import
+        found += load_extension().check(host.url, status, site, max_wait, timeout)
     return _summary(status, found), found
-
-
-def _update_tokens(url: str | None, status: Status, timeout: float) -> None:
-    """Give the blockers of the longest wait the tokens that ``dlm break`` expects.
-
-    The status has only the first token of a cached lock. After a failure here, the advised command breaks nothing.
-    """
-    locks = status["services"].get("dlm")
-    wait = locks["longest_blocked"] if locks else None
-    if wait and wait.get("by"):
-        with contextlib.suppress(VsyncError, TimeoutError), contextlib.closing(connect(url, "vsync")) as channel:
-            row = channel.call("dlm", "show", {"name": wait["name"].encode()}, timeout)
-            tokens = {(one["node"], one["session"], one["h"]): one["fence"] for one in row["holders"] or ()}
-            for one in wait["by"]:
-                one["fence"] = tokens.get((one["node"], one["session"], one["h"]), one["fence"])
 
 
 def _examine_replicas(url: str | None, status: Status, timeout: float) -> list[Diagnosis]:

@@ -9,12 +9,12 @@ from importlib.util import find_spec
 
 import click
 
-from dlm.types.recipe_names import MAX_NAME
 from vsync.cli.options import listen_address
 from vsync.errors import VsyncError
 from vsync.helpers.text_table import say
 from vsync.helpers.url import parse
 from vsync.ipc.socket_channel import url_of
+from vsync.monitoring.extension import load_extension
 
 
 @click.command()
@@ -45,9 +45,10 @@ def metrics(url: str | None, listen: str, jobs: tuple[str, ...], space: str) -> 
     The exporter runs alongside the daemon until it is interrupted. /livez fails if the daemon has exited or hangs.
     /readyz also fails if the node is not granting locks, for example without quorum or after "vsync drain".
     """
+    most = load_extension().MAX_NAME
     for job in jobs:  # the node would refuse it in each scrape, which would hide the other jobs too
-        if not 0 < len(job.encode(errors="ignore")) == len(os.fsencode(job)) <= MAX_NAME:
-            raise click.BadParameter(f"the name of a job is 1..{MAX_NAME} bytes of UTF-8", param_hint="--job")
+        if not 0 < len(job.encode(errors="ignore")) == len(os.fsencode(job)) <= most:
+            raise click.BadParameter(f"the name of a job is 1..{most} bytes of UTF-8", param_hint="--job")
     host, port = listen_address(listen)
     path = parse(url_of(url)).path or url_of(url)
     if find_spec("prometheus_client") is None:

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from dlm.types.status import LockStatus
 from vsync.client.probe import Probe
+from vsync.types.status.node import LockSummary
 
 _NOT_LIVE = {
     "not_running": "vsyncd is not running",
@@ -55,7 +55,7 @@ def missing_copies(status: Mapping[str, Any]) -> str:
     return ""
 
 
-def _why_no_locks(locks: LockStatus) -> str | None:
+def _why_no_locks(locks: LockSummary) -> str | None:
     """Fencing and recovery do not count: they concern all nodes alike, and recovery needs a client."""
     if "draining" in locks and locks["draining"] is not None:
         return "the node is draining"

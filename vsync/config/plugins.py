@@ -6,7 +6,8 @@ A distribution offers a service by an entry point of group ``vsync.services``: a
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from importlib import import_module
 from importlib.metadata import distribution, entry_points
 from types import ModuleType
@@ -27,6 +28,13 @@ def program_modules() -> list[ModuleType]:
     """Return the modules of the programs that come with vsync. Man pages and reports cover all of them."""
     points = distribution("vsync").entry_points.select(group="console_scripts")
     return [import_module(point.module) for point in points]
+
+
+def service_modules() -> Iterator[ModuleType]:
+    """Import the modules of the installed services, one at a time. Only ``load_services`` reports a broken one."""
+    for name in sorted({point.module for point in entry_points(group=ENTRY_POINT_GROUP)}):
+        with suppress(Exception):
+            yield import_module(name)
 
 
 def load_services(config: ClusterConfig) -> list[Service]:

@@ -25,8 +25,9 @@ from dlm.table.copies.table_copy import Replica
 from dlm.table.messages import LOCK, split_key
 from dlm.table.turn_budget import ITEM_COST
 from dlm.types.names import name_text
-from dlm.types.status import Draining, HeldRow
+from dlm.types.status import HeldRow
 from vsync.quorum.policy import evaluate_without
+from vsync.types.status.node import Draining
 
 MAX_ROWS = 50  #: in one reply
 PER_SESSION = 3

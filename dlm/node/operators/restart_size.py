@@ -11,8 +11,8 @@ from dlm.table.grants.pins import PIN
 from dlm.table.names.directory import SHARED
 from dlm.table.names.packing import contents
 from dlm.table.table import Table
-from dlm.types.status import ServiceFinding
 from vsync.helpers.text import as_word, process_text
+from vsync.types.status.node import ServiceFinding
 
 ONE, ALL = "a restart", "a restart of all nodes"
 SAVE_AND_LOAD = 4 / 3  #: how much longer that takes than a transfer

@@ -14,9 +14,9 @@ from dlm.node.node import LockNode
 from dlm.table.failures import EVERYWHERE, Failure
 from dlm.table.lockspace_options import DELAY, FENCING, RECOVERY
 from dlm.table.messages import split_key
-from dlm.types.status import WaitReason
 from vsync.helpers.text import as_word, shell_words
 from vsync.store.store import REPAIR_US
+from vsync.types.status.node import WaitReason
 
 FOR = (
     "quorum", "catch-up", "transfer", "lease", "leaving", "draining", "horizon", "fencing", "recovery", "delay",

@@ -9,9 +9,9 @@ import pytest
 
 import dlm
 from dlm.cli import main
+from dlm.monitoring.long_waits import longest_wait
 from dlm.monitoring.metrics import LOCKS
 from tests.waiting import until
-from vsync.monitoring.health import longest_wait
 
 
 @pytest.fixture

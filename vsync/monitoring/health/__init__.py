@@ -24,11 +24,10 @@ from vsync.monitoring.health import (
 from vsync.monitoring.health.finding import CHECKS, Diagnosis, Finding, Level, level
 from vsync.monitoring.health.hosts import unreachable
 from vsync.monitoring.health.remedies import with_remedy
-from vsync.monitoring.health.services import longest_wait
 from vsync.monitoring.health.steps import Site
 from vsync.types.status.node import Status
 
-__all__ = ["CHECKS", "Finding", "Level", "findings", "level", "longest_wait", "unreachable"]
+__all__ = ["CHECKS", "Finding", "Level", "findings", "level", "unreachable"]
 
 #: Faults of this host that keep it from all other nodes. An earlier one explains the later ones.
 _OWN_FAULTS = (

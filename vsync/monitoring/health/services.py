@@ -9,21 +9,17 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any, cast
 
-from dlm.types.status import Blocker, LockStatus, ServiceFinding, WaitReason
-from vsync.helpers.text import as_word, break_command, dlm_command, duration, process_text, setting, shell_words
+from vsync.helpers.text import setting
 from vsync.monitoring.health.finding import (
     CHECKS,
     Details,
     Diagnosis,
-    Finding,
     Level,
-    is_primary,
     names,
     warning,
 )
-from vsync.monitoring.health.remedies import CODES, with_remedy
-from vsync.monitoring.health.steps import Site
-from vsync.types.status.node import NodeListStatus, Status
+from vsync.monitoring.health.remedies import CODES
+from vsync.types.status.node import LockSummary, NodeListStatus, ServiceFinding, Status, WaitReason
 
 #: By what grants wait for: check, level, and the seconds for which that is normal. The rest ends by itself.
 _WAITS = {
@@ -44,58 +40,10 @@ def check(status: Status) -> Iterator[Diagnosis]:
     if "nodes" in status["services"]:
         yield from _files(status, status["services"]["nodes"])
     # Any service may use these keys of the lock service.
-    for name, service in cast("dict[str, LockStatus]", status["services"]).items():
+    for name, service in cast("dict[str, LockSummary]", status["services"]).items():
         if name != "group":  # its keys are users' names
             yield from _reported(service)
             yield from _waiting(status, service)
-
-
-def longest_wait(status: Status, limit_us: float | None = None, site: Site | None = None) -> Finding | None:
-    """Return the request that has waited longest, if that is a second or more, or above the limit.
-
-    Only above the limit is it a warning that advises a kill, because some programs hold a lock for hours. Standby
-    candidates of elections do not count.
-    """
-    locks = status["services"].get("dlm")
-    wait = locks["longest_blocked"] if locks else None
-    if not wait or wait["waited_us"] < min(limit_us or 1_000_000, 1_000_000):
-        return None
-    level = Level.WARNING if limit_us is not None and wait["waited_us"] > limit_us else Level.OK
-    waited = f"a request has waited {duration(wait['waited_us'])}"
-    holder = next((row for row in wait.get("by", ()) if row["how"] == "holds"), None)
-    if semaphore := wait.get("recipe"):
-        holders = list(dict.fromkeys(_process(status, row) for row in semaphore["holders"]))
-        holders += [f"{semaphore['others']} more"] if semaphore["others"] else []
-        cause = f"{waited} for a permit of the semaphore {as_word(semaphore['name'])}"
-        cause += f", whose permits are held by {', '.join(holders)}" if holders else ""
-        details = Details(command=dlm_command("show", semaphore["name"]), hint="to see who holds the permits")
-    elif holder is None:
-        cause = f"{waited} in lockspace {as_word(wait['space'])}"
-        command = f"dlm ls --waiting --space {shell_words(wait['space'])}"
-        details = Details(command=command, hint="to see what blocks the request")
-    elif wait.get("job"):  # its standbys wait by design, for as long as the job runs
-        cause = f"{waited} for the periodic job {as_word(wait['name'])}, held by {_process(status, holder)}"
-        details = Details(command=dlm_command("show", wait["name"]), hint="to see how long the job has run")
-    else:
-        cause = f"{waited} for {as_word(wait['name'])}, held by {_process(status, holder)}"
-        if level is Level.OK:  # the node cannot tell a standby from a blocked program, but the operator's limit can
-            details = Details(command=dlm_command("show", wait["name"]), hint="to see how long it has been held")
-        else:
-            details = Details(command=break_command(wait["name"], holder["fence"]), holder=_kind_of(holder))
-    if not is_primary(status):  # the holder may have released the lock long ago, and nothing can be broken here
-        details = Details()
-    return with_remedy(Diagnosis(level, "locks", "long_wait", cause, (), details), site or Site.of(status))
-
-
-def _kind_of(holder: Blocker) -> str:
-    if not holder["node"]:
-        return "parked"
-    return "orphan" if holder["orphan"] else "local" if holder["pid"] else "remote"
-
-
-def _process(status: Status, holder: Blocker) -> str:
-    place = f"{'on' if holder['pid'] else 'via'} {names(status, [holder['node']])}"
-    return f"{process_text(holder['pid'], holder['program'])} {place if holder['node'] else 'with a parked lock'}"
 
 
 def _files(status: Status, nodes: NodeListStatus) -> Iterator[Diagnosis]:
@@ -112,7 +60,7 @@ def _files(status: Status, nodes: NodeListStatus) -> Iterator[Diagnosis]:
         yield warning("configuration", "setting_differs", cause, names(status, ids[:1]), setting=f"{key}={file}")
 
 
-def _reported(service: LockStatus) -> Iterator[Diagnosis]:
+def _reported(service: LockSummary) -> Iterator[Diagnosis]:
     rows: list[ServiceFinding] = _rows(service.get("findings"), "level", "cause")
     for row in rows:
         level = Level.CRITICAL if row["level"] == "critical" else Level.WARNING
@@ -126,7 +74,7 @@ def _reported(service: LockStatus) -> Iterator[Diagnosis]:
         yield warning("configuration", "service_notice", notice)
 
 
-def _waiting(status: Status, service: LockStatus) -> Iterator[Diagnosis]:
+def _waiting(status: Status, service: LockSummary) -> Iterator[Diagnosis]:
     rows: list[WaitReason] = _rows(service.get("waiting"), "for", "since_us", "text", "remedy")
     for row in rows:
         if row["for"] in _WAITS:

@@ -10,7 +10,7 @@ from vsync.monitoring.health.finding import Details, Diagnosis, fresh_facts, nam
 from vsync.monitoring.health.join_ports import explained_nodes
 from vsync.monitoring.health.network import broken_paths, lossy_hosts, troubled_nodes
 from vsync.monitoring.health.steps import ANY_MEMBER
-from vsync.types.status.node import SickNode, Status
+from vsync.types.status.node import SickNode, Status, lock_summary
 
 
 class _Words(NamedTuple):
@@ -87,7 +87,7 @@ def condition(row: SickNode) -> str:
 def consequence(status: Status, row: SickNode) -> str:
     """Return what this means for the programs on the sick host."""
     text = "its programs are granted no locks meanwhile"
-    keep_ms = status["services"].get("dlm", {}).get("keep_ms")
+    keep_ms = locks.get("keep_ms") if (locks := lock_summary(status)) else 0
     if keep_ms and row["probation_us"]:
         text += f", and lose their kept locks if the probation outlasts keep_ms ({keep_ms / 1000:g} s)"
     return text

@@ -4,10 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from dlm.types.status import ServiceFinding
 from vsync.helpers.text import duration
 from vsync.monitoring.health.finding import Diagnosis, critical, is_primary, names, warning
-from vsync.types.status.node import Status
+from vsync.types.status.node import ServiceFinding, Status, lock_summary
 from vsync.types.status.states import LOSSES
 from vsync.types.status.stores import STALLED_US, StoreStatus
 
@@ -25,7 +24,7 @@ def facts_of(status: Status) -> StoreStatus | None:
 
 def outdated(status: Status) -> list[ServiceFinding]:
     """Return the lock manager's finding about a loss that nobody has accepted, if there is one."""
-    rows = status["services"].get("dlm", {}).get("findings", ())
+    rows = locks.get("findings", ()) if (locks := lock_summary(status)) else ()
     return [row for row in rows if row.get("code") == "facts_outdated"]
 
 

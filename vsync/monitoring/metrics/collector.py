@@ -9,9 +9,9 @@ from typing import TypeVar
 from prometheus_client import core
 from prometheus_client.registry import Collector
 
-from dlm.monitoring.metrics import JOBS, LOCKS, JobReader
 from vsync.client.probe import Probe
 from vsync.client.readiness import TROUBLES, why_not_ready
+from vsync.monitoring.extension import Scrape
 from vsync.monitoring.health import CHECKS, Finding, Level, findings, level, unreachable
 from vsync.monitoring.metrics.metric import Metric, one_of
 from vsync.monitoring.metrics.node import NODE
@@ -44,9 +44,9 @@ CHECK: tuple[Metric[Sequence[Finding]], ...] = (
 class StatusCollector(Collector):
     """Has no memory: a daemon that gives no status has no old values either."""
 
-    def __init__(self, seen: Probe, jobs: JobReader) -> None:
+    def __init__(self, seen: Probe, scrape: Scrape) -> None:
         self._seen = seen
-        self._jobs = jobs
+        self._scrape = scrape
 
     def collect(self) -> Iterator[core.Metric]:
         """Yield the metrics that have a value."""
@@ -57,10 +57,8 @@ class StatusCollector(Collector):
         if status is not None:
             yield from _families(CHECK, findings(status))
             yield from _families(NODE, status)
-            if "dlm" in status["services"]:
-                yield from _families(LOCKS, status["services"]["dlm"])
-                if status["services"]["dlm"]["state"] == "running":  # otherwise its table may lack the records
-                    yield from _families(JOBS, self._jobs.read())
+            for metrics, source in self._scrape(status):
+                yield from _families(metrics, source)
 
 
 def _families(metrics: Iterable[Metric[Source]], source: Source) -> Iterator[core.Metric]:

@@ -11,9 +11,9 @@ from typing import Any
 from prometheus_client import CollectorRegistry
 from prometheus_client.exposition import choose_encoder
 
-from dlm.monitoring.metrics import JobReader
 from vsync.client.readiness import why_not_live, why_not_ready
 from vsync.ipc.bounded_server import BoundedServer
+from vsync.monitoring.extension import load_extension
 from vsync.monitoring.metrics.collector import StatusCollector
 from vsync.monitoring.metrics.reader import Reader
 
@@ -30,7 +30,7 @@ class Exporter(BoundedServer):
         self, host: str, port: int, url: str | None, space: str = "default", jobs: Sequence[str] = ()
     ) -> None:
         self.reader = Reader(url)
-        self.jobs = JobReader(url, space, jobs)
+        self.scrape = load_extension().scraper(url, space, jobs)
         super().__init__((host, port), _Handler)
 
 
@@ -47,7 +47,7 @@ class _Handler(BaseHTTPRequestHandler):
         path = self.path.partition("?")[0]
         if path == "/metrics":
             registry = CollectorRegistry()
-            registry.register(StatusCollector(self.server.reader.read(), self.server.jobs))
+            registry.register(StatusCollector(self.server.reader.read(), self.server.scrape))
             encode, content_type = choose_encoder(self.headers.get("Accept", ""))
             self._reply(HTTPStatus.OK, encode(registry), content_type)
         elif path in PROBES:

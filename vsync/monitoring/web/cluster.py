@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 from vsync.helpers.text import duration
+from vsync.monitoring.extension import Row
 from vsync.monitoring.health.finding import fresh_facts
 from vsync.monitoring.health.margin import margin
 from vsync.monitoring.health.sick_hosts import condition, diagnosed_nodes
 from vsync.types.status.node import Link, NodeFacts, NodeRow, Status
-
-Row = dict[str, Any]  #: for the page's script
 
 
 def describe(status: Status) -> Row:
@@ -25,7 +22,6 @@ def describe(status: Status) -> Row:
         "votes": f"{status['votes']} of {status['expected_votes']} votes",
         "margin": spare and {"nodes": spare.at_once, "text": spare.text, "needed": spare.needed},
         "ring": status["ring"]["state"],
-        "names": status["services"].get("dlm", {}).get("names"),
         "nodes": [_node(status, row) for row in sorted(status["nodes"], key=lambda row: row["id"])],
         "history": _history(status),
     }

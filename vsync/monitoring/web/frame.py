@@ -12,7 +12,7 @@ from rich.text import Text
 from vsync.helpers.clock import boot_us
 from vsync.helpers.table_layout import Column, fit, lines
 from vsync.helpers.text import duration
-from vsync.monitoring.web.cluster import Row
+from vsync.monitoring.extension import Row
 
 PARTS = {"f": "findings", "w": "waits", "n": "nodes", "v": "views"}  #: by the key that shows one alone
 COLOURS = {"ok": "green", "warning": "yellow", "critical": "red", "unknown": "magenta"}

@@ -5,9 +5,6 @@ from __future__ import annotations
 import contextlib
 from typing import Any
 
-from dlm.monitoring.one_lock import LockAddress
-from dlm.monitoring.page import LockReader, Query
-from dlm.monitoring.wait_graph import wait_graph
 from vsync.client.probe import probe
 from vsync.errors import VsyncError
 from vsync.helpers.clock import boot_us
@@ -15,8 +12,9 @@ from vsync.helpers.text import one_line
 from vsync.helpers.url import parse
 from vsync.ipc.channel import Channel
 from vsync.ipc.socket_channel import connect, url_of
+from vsync.monitoring.extension import PageReader, Question, Row, load_extension
 from vsync.monitoring.health import findings, level, unreachable
-from vsync.monitoring.web.cluster import Row, describe
+from vsync.monitoring.web.cluster import describe
 from vsync.types.status.node import Status
 
 STATUS_S = 1.0
@@ -29,11 +27,15 @@ class Monitor:
     """One thread at a time may take snapshots, and another one may search. All text in the results is escaped."""
 
     def __init__(self, url: str | None, name: str, public: bool = False) -> None:
-        """Raises ``NotConnected`` if ``url`` cannot be that of a daemon. ``LockReader`` explains ``public``."""
+        """Raises ``NotConnected`` if ``url`` cannot be that of a daemon.
+
+        ``public``: show only lockspaces that every user may open.
+        """
         self._url, self._name, self._public = url_of(url), name, public
         parse(self._url)
+        self._extension = load_extension()
         self._channel: Channel | None = None
-        self._reader: LockReader | None = None
+        self._reader: PageReader | None = None
         self._last: Row = {"cluster": None, "locks": None, "taken_us": None}
         self._grants = (0, 0, 0)  #: incarnation, time, counter
 
@@ -50,33 +52,26 @@ class Monitor:
                 self._channel = connect(self._url, self._name)
         assert status is not None
         found, now = findings(status), boot_us()
+        names, grants = self._extension.figures(status)
         self._last = _escaped({
             "gone": False,
             "taken_us": now,
             "public": self._public,
             "level": level(found).name.lower(),
             "findings": [each.as_dict() for each in found],
-            "cluster": {**describe(status), "grants_per_s": self._rate(status, now)},
+            "cluster": {**describe(status), "names": names, "grants_per_s": self._rate(status, now, grants)},
             "locks": self._locks(status),
         })  # fmt: skip
         return dict(self._last)
 
-    def find(self, query: Query) -> Row:
-        """Return a page of names, or the ``problem``."""
+    def answer(self, question: Question) -> Row:
+        """Return a page of names or the view of one lock, or the ``problem``."""
         reader = self._reader
         try:
-            return dict(_escaped(reader.find(query) if reader else {"problem": NO_ANSWER}))
-        except (VsyncError, OSError) as error:
-            return _problem(error)
-
-    def lock(self, address: LockAddress) -> Row:
-        """Return the view of one lock. With a ``problem`` it has only name and lockspace."""
-        reader = self._reader
-        try:
-            found = reader.lock(address) if reader else {"problem": NO_ANSWER}
+            found = reader.answer(question) if reader else {"problem": NO_ANSWER}
         except (VsyncError, OSError) as error:
             found = _problem(error)
-        return dict(_escaped({**address._asdict(), **found}))
+        return dict(_escaped({**question.subject(), **found}))
 
     def close(self) -> None:
         """End the session."""
@@ -94,17 +89,15 @@ class Monitor:
         return None
 
     def _locks(self, status: Status) -> Row:
-        if self._channel is None or "dlm" not in status["services"]:
-            return {"problem": NO_ANSWER if self._channel is None else NO_SERVICE}
-        self._reader = LockReader(self._channel, {row["id"]: row["name"] for row in status["nodes"]}, self._public)
+        if self._channel is None:
+            return {"problem": NO_ANSWER}
+        self._reader = self._extension.page_reader(self._channel, status, self._public)
         try:
-            locks = self._reader.waits()
+            return self._reader.overview() if self._reader else {"problem": NO_SERVICE}
         except (VsyncError, OSError) as error:
             return _problem(error)
-        return {**locks, "graph": wait_graph(locks["waits"])}
 
-    def _rate(self, status: Status, now: int) -> int | None:
-        grants: int | None = status["services"].get("dlm", {}).get("grants")
+    def _rate(self, status: Status, now: int, grants: int | None) -> int | None:
         if grants is None:
             return None
         (incarnation, then, before), self._grants = self._grants, (status["node"]["incarnation"], now, grants)

@@ -17,7 +17,7 @@ from rich.console import Console
 from rich.control import Control
 from rich.text import Text
 
-from vsync.monitoring.web.cluster import Row
+from vsync.monitoring.extension import Row
 from vsync.monitoring.web.frame import PARTS, Scroll, frame
 from vsync.monitoring.web.monitor import Monitor
 

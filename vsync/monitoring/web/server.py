@@ -13,9 +13,8 @@ from importlib.resources import files
 from typing import Any
 from urllib.parse import parse_qsl, urlsplit
 
-from dlm.monitoring.one_lock import LockAddress
-from dlm.monitoring.page import Query
 from vsync.ipc.bounded_server import BoundedServer
+from vsync.monitoring.extension import load_extension
 from vsync.monitoring.web.shared_answers import SharedAnswers
 
 MAX_CONNECTIONS = 128
@@ -42,11 +41,12 @@ class PageServer(BoundedServer):
 
     def __init__(self, address: tuple[str, int], answers: SharedAnswers, secret: str, hosts: Iterable[str]) -> None:
         """Data are for those who know ``secret``, or for all if it is empty. ``hosts``: more names of this host."""
-        self._answers, self._secret = answers, secret
+        self._answers, self._secret, self._extension = answers, secret, load_extension()
         self._hosts = {name.lower() for name in ("localhost", socket.gethostname(), address[0], *hosts)}
         self._files = {
             f"/{file.name}".removesuffix("index.html"): (200, kind, file.read_bytes())
-            for file in (files("vsync.monitoring.web") / "static").iterdir()
+            for folder in (files("vsync.monitoring.web") / "static", self._extension.page_files())
+            for file in folder.iterdir()
             if (kind := TYPES.get(file.name.rpartition(".")[2]))
         }
         super().__init__(address, _Handler)
@@ -63,8 +63,7 @@ class PageServer(BoundedServer):
         if self._secret and not hmac.compare_digest(secret.encode(), self._secret.encode()):
             return _refusal(403, "Open the full URL that vsync web printed.")
         try:
-            asked = dict(parse_qsl(fields))
-            query = LockAddress.parse(asked.get("path", "")) if path == "/lock" else Query.parse(asked)
+            query = self._extension.question(path, dict(parse_qsl(fields)))
         except ValueError:
             return _refusal(400, "The query parameters are invalid.")
         answer = self._answers.state() if path == "/state" else self._answers.names(query)

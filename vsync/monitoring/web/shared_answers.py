@@ -6,10 +6,8 @@ import threading
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from dlm.monitoring.one_lock import LockAddress
-from dlm.monitoring.page import Query
 from vsync.helpers.clock import boot_us
-from vsync.monitoring.web.cluster import Row
+from vsync.monitoring.extension import Question, Row
 from vsync.monitoring.web.monitor import Monitor
 
 SNAPSHOT_US = 1_000_000  #: between two snapshots
@@ -33,7 +31,7 @@ class SharedAnswers:
         self._asking, self._searching = threading.Lock(), threading.Lock()
         self._snapshot: Row = {}
         self._asked = self._searched = -REPEAT_US
-        self._searches: dict[Query | LockAddress, _Search] = {}
+        self._searches: dict[Question, _Search] = {}
 
     def state(self) -> Row:
         """Return the latest snapshot."""
@@ -44,7 +42,7 @@ class SharedAnswers:
             taken = self._snapshot["taken_us"]
             return {**self._snapshot, "age_ms": None if taken is None else (self._clock() - taken) // 1000}
 
-    def names(self, query: Query | LockAddress) -> Row:
+    def names(self, query: Question) -> Row:
         """Return the latest result of a search or the view of one lock, or ``pending``.
 
         All of them take turns: new ones, then the oldest.
@@ -57,7 +55,7 @@ class SharedAnswers:
             own = self._searches.setdefault(query, _Search(now))
             due, search = min(self._searches.items(), key=lambda item: item[1].taken)
             if now - self._searched >= (SEARCH_US if search.page is None else REPEAT_US):
-                search.page = self._monitor.find(due) if isinstance(due, Query) else self._monitor.lock(due)
+                search.page = self._monitor.answer(due)
                 search.taken = self._searched = self._clock()
             own.wanted = self._clock()
             return (

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Literal, NotRequired, TypedDict
 
-from dlm.types.status import LockStatus
 from vsync.types.status.declared import Declared
 from vsync.types.status.problem import ProblemRow
 from vsync.types.status.states import StatesStatus
@@ -401,13 +400,51 @@ class NodeListStatus(TypedDict):
     manual: NotRequired[ManualMembership]
 
 
+class ServiceFinding(TypedDict):
+    """What a service wants ``vsync check`` to report."""
+
+    level: str
+    cause: str
+    check: NotRequired[str]
+    code: NotRequired[str]
+    remedy: NotRequired[str]
+    command: NotRequired[str]  #: if the remedy is a command for this node
+
+
+class Draining(TypedDict):
+    since_us: int
+    by: str
+
+
+#: Why a node defers grants.
+WaitReason = TypedDict("WaitReason", {
+    "for": str, "node": int | None, "nodes": list[int], "space": str | None, "since_us": int | None,
+    "until_us": int | None, "text": str, "remedy": str,
+})  # fmt: skip
+
+
+class LockSummary(TypedDict):
+    """What ``vsync status`` and the health probes read of the lock service. They must not wait for ``import dlm``.
+
+    ``dlm.types.status.LockStatus`` has the other keys.
+    """
+
+    state: str
+    notice: str
+    findings: list[ServiceFinding]
+    waiting: list[WaitReason]
+    draining: Draining | None
+    keep_ms: int  #: 0: no lock is kept from now on
+    lease_left_ms: int
+
+
 class Services(TypedDict, total=False):
     """By name. Other packages may add theirs."""
 
     group: dict[str, Any]
     nodes: NodeListStatus
     states: StatesStatus
-    dlm: LockStatus
+    dlm: LockSummary
 
 
 # -- all of it
@@ -442,3 +479,8 @@ class Status(HostStatus):
     stores: NotRequired[dict[str, StoreStatus]]  #: By name. A daemon of 0.6.0 has none.
     bad_messages: int
     more_groups: NotRequired[bool]
+
+
+def lock_summary(status: Status) -> LockSummary | None:
+    """Return the lock service's part of a status, if the node runs that service."""
+    return status["services"].get("dlm")

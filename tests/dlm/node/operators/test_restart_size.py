@@ -67,10 +67,10 @@ def test_drain_prints_the_warning(bus, monkeypatch):
     monkeypatch.setattr(restart_limits, "MAX_KEPT_PER_NODE", 1)
     for name in (b"A", b"B"):
         done(bus, bus.lock(1, name)[0])
-    command = import_module("vsync.cli.drain")
+    command = import_module("dlm.monitoring.drain")
     monkeypatch.setattr(command, "connect", lambda *args: nullcontext(SimpleNamespace(node="n1")))
     monkeypatch.setattr(command, "_ask", lambda client, on: done(bus, bus.call(1, "drain", on=on)))
-    result = CliRunner().invoke(command.drain, ["--timeout", "0"], catch_exceptions=False)
+    result = CliRunner().invoke(import_module("vsync.cli.drain").drain, ["--timeout", "0"], catch_exceptions=False)
     assert "warning: a restart may lose locks: the clients of this node hold 2 locks" in result.output
 
 
