@@ -19,7 +19,7 @@ from vsync.testing.local_cluster import free_ports, start_child
 
 pytest.importorskip("prometheus_client", reason="the extra metrics is not installed")
 
-from vsync.monitoring.metrics.server import Exporter
+from vsync.monitoring.metrics.exporter import Exporter
 
 ROOT = Path(__file__).parents[2]
 CONFIGS = ROOT / "configs/monitoring"

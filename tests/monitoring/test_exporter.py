@@ -23,7 +23,7 @@ from vsync import cli
 from vsync.client.probe import Probe, Trouble
 from vsync.client.readiness import why_not_live, why_not_ready
 from vsync.monitoring.metrics import reader
-from vsync.monitoring.metrics.server import MAX_CONNECTIONS
+from vsync.monitoring.metrics.exporter import MAX_CONNECTIONS
 from vsync.service import Service
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
@@ -91,7 +91,7 @@ def test_many_scrapes_are_one_request_to_the_daemon(cluster, port, monkeypatch):
 
 
 def test_silent_connections_keep_no_probe_out(port, monkeypatch):
-    monkeypatch.setattr("vsync.monitoring.metrics.server._Handler.timeout", None)
+    monkeypatch.setattr("vsync.monitoring.metrics.exporter._Handler.timeout", None)
     with contextlib.ExitStack() as stack:
         silent = [
             stack.enter_context(socket.create_connection(("127.0.0.1", port), 30)) for _ in range(MAX_CONNECTIONS)

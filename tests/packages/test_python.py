@@ -91,7 +91,7 @@ def test_a_git_url_runs_the_demo(source, offline, tool, tmp_path):
         run(tool("git"), *words.split(), cwd=repository)
     program = installed(f"vsync[metrics] @ git+file://localhost{repository}", tmp_path / "venv", offline)
     shutil.rmtree(repository)
-    run(program.with_name("python"), "-c", "import vsync.monitoring.metrics.server")
+    run(program.with_name("python"), "-c", "import vsync.monitoring.metrics.exporter")
     run_demo(program)
     run_init_and_join(program)
 

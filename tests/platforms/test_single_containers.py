@@ -40,7 +40,7 @@ def test_the_user_is_that_of_the_manifests(rig):
 
 def test_every_module_imports(rig):
     assert (
-        "vsync.monitoring.metrics.server"
+        "vsync.monitoring.metrics.exporter"
         in in_container(rig, "python3", "-c", IMPORT_EVERY_MODULE, *PACKAGES).split()
     )
 

@@ -16,7 +16,7 @@ from vsync.errors import VsyncError
 from vsync.helpers.option_types import MAX_COUNT, duration
 from vsync.helpers.text import setting
 from vsync.helpers.text_table import say, show
-from vsync.monitoring.health.declared import short_wait
+from vsync.monitoring.health.configuration import short_wait
 from vsync.types.presets import Preset
 from vsync.types.settings import Settings
 from vsync.types.status.node import Status

@@ -53,7 +53,7 @@ def metrics(url: str | None, listen: str, jobs: tuple[str, ...], space: str) -> 
     path = parse(url_of(url)).path or url_of(url)
     if find_spec("prometheus_client") is None:
         raise VsyncError("metrics need the package prometheus_client: install it in this Python environment")
-    from vsync.monitoring.metrics.server import Exporter
+    from vsync.monitoring.metrics.exporter import Exporter
 
     try:
         server = Exporter(host.strip("[]"), port, url, space, jobs)

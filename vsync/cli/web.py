@@ -96,7 +96,7 @@ def top(url: str | None, once: bool, interval: float) -> int:
     Press f, w, n or v to show only one of these sections, a to show all of them, and q to quit. Scroll with the
     arrow keys, j, k, PgUp, PgDn, Home and End.
     """
-    from vsync.monitoring.web import screen
+    from vsync.monitoring.web import top as screen
     from vsync.monitoring.web.monitor import Monitor
 
     with contextlib.closing(Monitor(url, "vsync top")) as monitor:

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from vsync.monitoring.health import (
-    declared,
+    configuration,
     hosts,
     join_ports,
     membership,
@@ -47,7 +47,19 @@ _EFFECTS_OF_OLD_NODE = ("absent_apart", "kept_out", "on_probation", "ring_unstab
 
 def findings(status: Status, site: Site | None = None, local: Sequence[Diagnosis] = ()) -> list[Finding]:
     """Return all that needs an operator now, the worst first. ``local``: what the files of the host show."""
-    checks = sick_hosts, membership, votes, join_ports, network, hosts, stores, services, remote, declared, upgrades
+    checks = (
+        sick_hosts,
+        membership,
+        votes,
+        join_ports,
+        network,
+        hosts,
+        stores,
+        services,
+        remote,
+        configuration,
+        upgrades,
+    )
     found = _without_effects([*local, *(each for module in checks for each in module.check(status))])
     found = [_explained_by_loss(each, status) for each in found]
     if any(each.code == "file_unusable" for each in local):  # it tells what the daemon only hints at
