@@ -8,9 +8,8 @@ from dlm.types.status import Blocker, lock_status
 from vsync.errors import VsyncError
 from vsync.helpers.text import as_word, break_command, dlm_command, duration, process_text, shell_words
 from vsync.ipc.socket_channel import connect
-from vsync.monitoring.health.finding import Details, Diagnosis, Finding, Level, is_primary, names
+from vsync.monitoring.health.finding import Details, Diagnosis, Finding, Level, Site, is_primary, names
 from vsync.monitoring.health.remedies import with_remedy
-from vsync.monitoring.health.steps import Site
 from vsync.types.status.node import Status
 
 

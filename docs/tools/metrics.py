@@ -9,14 +9,14 @@ from typing import Any
 
 from dlm.monitoring.metrics import JOBS, LOCKS
 from docs.tools.text import markdown
-from vsync.monitoring.metrics import collector, node
-from vsync.monitoring.metrics.metric import Metric
+from vsync.monitoring.metrics import exporter
+from vsync.monitoring.metrics.metric import NODE, Metric
 
 RULES = Path(__file__).parents[2] / "configs/monitoring/alerts.yml"
 _LABEL = r"\{\{ \$(?:labels\.)?(\w+).*?\}\}"
 PARTS: dict[str, tuple[Metric[Any], ...]] = {
-    "Health": (*collector.DAEMON, *collector.CHECK),
-    "Node": node.NODE,
+    "Health": (*exporter.DAEMON, *exporter.CHECK),
+    "Node": NODE,
     "Locks": (*LOCKS, *JOBS),
 }
 

@@ -17,7 +17,7 @@ from dlm.cli import main as dlm_main
 from tests.lab.ring.network_namespaces import NetnsCluster
 from tests.transcripts import PAST, assert_well_formed, commands, says
 from vsync import cli
-from vsync.monitoring.health.steps import ANY_MEMBER
+from vsync.monitoring.health.finding import ANY_MEMBER
 from vsync.testing.local_cluster import start_child
 
 PATIENCE_S = 90

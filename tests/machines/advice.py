@@ -11,7 +11,7 @@ import time
 import dlm
 from tests.machines.rig import are_together, at_once, eventually
 from vsync.monitoring import health
-from vsync.monitoring.health.steps import ANY_MEMBER
+from vsync.monitoring.health.finding import ANY_MEMBER
 
 PATIENCE_S = 60
 #: Findings about the last minutes, which no remedy ends. A busy machine causes them, too.

@@ -13,7 +13,7 @@ from tests.machines.incidents import (
 )
 from tests.machines.rig import MARKS, Rig, eventually
 from vsync.cluster.setup.place import Place
-from vsync.monitoring.health.signs_of_life import has_looked
+from vsync.monitoring.health.membership import has_looked
 
 pytestmark = [pytest.mark.long, *MARKS]
 both_transports = pytest.mark.parametrize("transport", ["zmq", "udp"])

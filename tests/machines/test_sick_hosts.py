@@ -18,8 +18,8 @@ from tests.machines.advice import PATIENCE_S, findings, follow, healthy
 from tests.machines.incidents import wait_for_members
 from tests.machines.programs import Use, two_holders
 from tests.machines.rig import MARKS, ROOT, Rig, are_together, at_once, eventually
-from vsync.monitoring.metrics.node import NODE
-from vsync.monitoring.web.cluster import describe
+from vsync.monitoring.metrics.metric import NODE
+from vsync.monitoring.web.monitor import describe
 
 pytestmark = [pytest.mark.long, pytest.mark.timing, *MARKS]
 both_transports = pytest.mark.parametrize("transport", ["zmq", "udp"])

@@ -12,7 +12,7 @@ import dlm
 from tests.managed.seeded import SeededHosts
 from tests.transcripts import assert_well_formed
 from tests.waiting import until
-from vsync.monitoring.health.short_stalls import VIEW_CHANGE_US
+from vsync.monitoring.health.hosts import VIEW_CHANGE_US
 
 pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing]
 

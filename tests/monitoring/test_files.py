@@ -12,9 +12,10 @@ from dlm.node.requests.wait_reasons import FOR
 from dlm.table.copies.table_copy import State
 from tests.monitoring.stage import CONFIGS, ROOT, RULES, promtool
 from vsync.monitoring.health import CHECKS
-from vsync.monitoring.metrics import collector, node
+from vsync.monitoring.metrics import exporter
+from vsync.monitoring.metrics.metric import NODE
 
-METRICS = (*collector.DAEMON, *collector.CHECK, *node.NODE, *metrics.LOCKS, *metrics.JOBS)
+METRICS = (*exporter.DAEMON, *exporter.CHECK, *NODE, *metrics.LOCKS, *metrics.JOBS)
 PAGE = (ROOT / "docs/monitoring.md").read_text()
 REFERENCE = (ROOT / "docs/reference/metrics.md").read_text()
 CASES = Path(__file__).with_name("alerts_test.yml")

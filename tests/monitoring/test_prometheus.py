@@ -22,7 +22,7 @@ from tests.monitoring.stage import CONFIGS, Prometheus, becomes, exporter, get, 
 from tests.timers import LiveCluster
 from vsync import cli
 from vsync.monitoring.metrics import reader
-from vsync.monitoring.metrics.node import NODE
+from vsync.monitoring.metrics.metric import NODE
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 OK = (200, "ok\n")

@@ -16,7 +16,7 @@ from tests.timers import LiveCluster
 from tests.waiting import until
 from vsync import cli
 from vsync.core.flight_recorder import CHECKPOINT, NOTE, Recording
-from vsync.monitoring.report import collect, host, timelines
+from vsync.monitoring.report import collect
 from vsync.monitoring.report.redaction import Redaction, to_json
 from vsync.testing.replay import Divergence
 
@@ -90,8 +90,8 @@ def test_a_daemon_that_runs_stands_still_and_is_dead(report, monkeypatch):
         assert "{1,2} primary" in flight
         assert "by sender" in flight
 
-        monkeypatch.setattr(timelines, "rerun", Mock(side_effect=Divergence("SECRET")))
-        flight = timelines.timeline(next(cluster.folder.rglob("*.rec")))
+        monkeypatch.setattr(collect, "rerun", Mock(side_effect=Divergence("SECRET")))
+        flight = collect.timeline(next(cluster.folder.rglob("*.rec")))
         assert "view_installed" in flight
         assert "SECRET" not in flight
 
@@ -116,7 +116,7 @@ def test_everything_is_broken(report, tmp_path, monkeypatch):
     for words in ("is not valid TOML", "status and locks", "is not a file", "is not a flight recording"):
         assert words in texts["README.txt"]
     disk = threading.Event()
-    monkeypatch.setattr(host, "listing", lambda folder: disk.wait())
+    monkeypatch.setattr(collect, "listing", lambda folder: disk.wait())
     monkeypatch.setattr(collect, "PART_S", 0.1)
     assert "state-directory.txt: no result" in report(*options)["README.txt"]
     disk.set()
@@ -147,9 +147,9 @@ def test_ordinary_settings_are_shown():
 def test_calm_older_segments_are_run_again_only_for_a_failure(cause, replayed, tmp_path, monkeypatch):
     records = [(CHECKPOINT, 0), (NOTE, 0, "view_installed", {}), (CHECKPOINT, 1), (CHECKPOINT, 2)]
     monkeypatch.setattr(Recording, "read", lambda *_: Recording({}, records))
-    monkeypatch.setattr(timelines, "_replayed", run := Mock(return_value=""))
+    monkeypatch.setattr(collect, "_replayed", run := Mock(return_value=""))
     (path := tmp_path / f"1Z-{cause}.rec").touch()
-    assert ("left out" in timelines.timeline(path)) == (cause == "asked")
+    assert ("left out" in collect.timeline(path)) == (cause == "asked")
     parts = [call.args[0].records for call in run.call_args_list]
     assert [[record[1] for record in part if record[0] == CHECKPOINT] for part in parts] == replayed
 

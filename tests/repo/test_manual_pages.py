@@ -7,7 +7,7 @@ import pytest
 
 from docs.tools import codes
 from tests.repo.pages import MANUAL, ROOT, anchors, blocks
-from vsync.monitoring.health.steps import Step
+from vsync.monitoring.health.finding import Step
 
 DOCS = ROOT / "docs"
 _APPENDIX = (DOCS / "README.md").read_text().partition("\n## Appendix")[2].partition("\n## ")[0]

@@ -11,14 +11,18 @@ import pytest
 
 from dlm.types import status
 from vsync.monitoring.health.finding import Details
-from vsync.types.status import node, states, stores
+from vsync.types.status import node, replicas
 
 ROOT = Path(__file__).parents[2] / "vsync"
-READERS = [*ROOT.glob("health/*.py"), *ROOT.glob("metrics/*.py"), *ROOT.glob("web/[clm]*.py")]
-MODULES = status, node, status, states, stores
+READERS = [
+    *ROOT.glob("monitoring/health/*.py"), *ROOT.glob("monitoring/metrics/*.py"),
+    ROOT / "monitoring/web/monitor.py",
+    *(ROOT.parent / f"dlm/monitoring/{name}.py" for name in ("long_waits", "metrics", "page")),
+]  # fmt: skip
+MODULES = status, node, replicas
 TYPES = [each for module in MODULES for each in vars(module).values() if is_typeddict(each)]
 KEYS = {key for each in TYPES for key in each.__annotations__}
-OTHER_TEXT = {"Accept", ":", "after", "text"}  #: that is looked up in something else
+OTHER_TEXT = {"Accept", ":", "after", "text", "path"}  #: that is looked up in something else
 
 
 def looked_up(source: str) -> set[str]:
@@ -41,7 +45,7 @@ def test_each_key_is_one_of_the_status(path):
 def test_the_ring_counts_what_metrics_read():
     """It lists a counter only once it has counted something, so a wrong name would give 0 for ever."""
     ring = "".join(path.read_text() for path in ROOT.glob("ring/**/*.py"))
-    names = re.findall(r'_counted\((f?"[^"]+")', (ROOT / "metrics/node.py").read_text())
+    names = re.findall(r'_counted\((f?"[^"]+")', (ROOT / "monitoring/metrics/metric.py").read_text())
     assert len(names) > 5
     assert not [name for name in names if f"counters[{name}]" not in ring and name != '"operational_entered"']
     assert '_entered"]' in ring

@@ -11,8 +11,8 @@ from dlm.testing.clusters import MemoryCluster
 from tests.waiting import until
 from tests.web.farm import start_farm
 from tests.web.scene import Programs
-from vsync.monitoring.web.frame import frame
 from vsync.monitoring.web.monitor import Monitor
+from vsync.monitoring.web.top import frame
 
 
 @pytest.fixture(scope="module")

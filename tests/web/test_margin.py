@@ -6,7 +6,7 @@ import itertools
 
 import pytest
 
-from vsync.monitoring.health.margin import margin
+from vsync.monitoring.health.votes import margin
 
 LAST_MAN = "last_man_standing"
 

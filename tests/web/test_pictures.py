@@ -9,7 +9,7 @@ from itertools import pairwise
 from dlm.monitoring.one_lock import LockAddress
 from dlm.monitoring.page import Query
 from dlm.monitoring.wait_graph import MAX_BOXES, wait_graph
-from vsync.monitoring.web.shared_answers import SEARCH_US, SharedAnswers
+from vsync.monitoring.web.server import SEARCH_US, SharedAnswers
 
 
 def wait(program, name, *blockers, how="holds"):

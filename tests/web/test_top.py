@@ -17,8 +17,8 @@ import pytest
 from tests.waiting import until
 from tests.web.scene import ODD_SHOWN, VSYNC, Programs
 from vsync import cli
-from vsync.monitoring.web.frame import PARTS, Scroll, frame
 from vsync.monitoring.web.monitor import Monitor
+from vsync.monitoring.web.top import PARTS, Scroll, frame
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 

@@ -18,11 +18,10 @@ from vsync.helpers.option_types import time_type
 from vsync.helpers.text import one_line
 from vsync.ipc.socket_channel import connect
 from vsync.monitoring.extension import load_extension
-from vsync.monitoring.health import Finding, Level, findings, level, replicas, short_stalls, unreachable
-from vsync.monitoring.health.finding import Diagnosis, is_primary
+from vsync.monitoring.health import Finding, Level, findings, hosts, level, stores, unreachable
+from vsync.monitoring.health.finding import Diagnosis, Site, Step, alternatives, is_primary
 from vsync.monitoring.health.network import closed_direct_paths
 from vsync.monitoring.health.remedies import with_remedy
-from vsync.monitoring.health.steps import Site, Step, alternatives
 from vsync.replicas.driver.replica_reports import survey
 from vsync.types.status.node import Status, lock_summary
 
@@ -112,17 +111,17 @@ def _examine_replicas(url: str | None, status: Status, timeout: float) -> list[D
     """A failure here must not hide the findings about the cluster."""
     with contextlib.suppress(VsyncError, TimeoutError), contextlib.closing(connect(url, "vsync")) as channel:
         before = survey(channel, timeout) or []
-        if any(map(replicas.is_suspect, before)):
+        if any(map(stores.is_suspect, before)):
             time.sleep(CATCH_UP_S)
-            return list(replicas.check(status, before, survey(channel, timeout) or []))
+            return list(stores.check_replicas(status, before, survey(channel, timeout) or []))
     return []
 
 
 def _examine_timers(url: str | None, status: Status, timeout: float) -> list[Diagnosis]:
     """A failure here only costs a suggestion."""
-    if short_stalls.stalled_nodes(status):
+    if hosts.stalled_nodes(status):
         with contextlib.suppress(VsyncError, TimeoutError), contextlib.closing(connect(url, "vsync")) as channel:
-            return list(short_stalls.check(status, channel.call("nodes", "settings", {}, timeout)["settings"]))
+            return list(hosts.check_stalls(status, channel.call("nodes", "settings", {}, timeout)["settings"]))
     return []
 
 

@@ -223,7 +223,7 @@ def _warn_of_running_nodes(url: str | None) -> None:
     """The operator may know better, so this does not refuse the override."""
     from vsync.client.probe import probe
     from vsync.monitoring.health.finding import is_primary
-    from vsync.monitoring.health.signs_of_life import signs_of_life
+    from vsync.monitoring.health.membership import signs_of_life
 
     status = probe(url, patience=2).status
     if status is not None and not is_primary(status) and (signs := signs_of_life(status)):

@@ -10,9 +10,9 @@ from vsync.cli.render_facts import matrix
 from vsync.helpers.text import as_word, duration, setting
 from vsync.helpers.text_table import say, show
 from vsync.monitoring.health import finding, stores
+from vsync.monitoring.health.finding import Site
 from vsync.monitoring.health.network import reached_by_tcp_only
 from vsync.monitoring.health.remedies import with_remedy
-from vsync.monitoring.health.steps import Site
 from vsync.types.status.node import Status
 from vsync.types.status.replicas import ReplicaRow
 

@@ -8,7 +8,7 @@ from typing import Any, cast
 from vsync.helpers.text import duration, one_line
 from vsync.helpers.text_table import show
 from vsync.monitoring.health import finding, sick_hosts
-from vsync.monitoring.health.upgrades import pending_upgrade
+from vsync.monitoring.health.configuration import pending_upgrade
 from vsync.types.status.node import Status
 
 Row = Mapping[str, Any]

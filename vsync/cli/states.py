@@ -14,7 +14,7 @@ from vsync.client.client import Client, connect
 from vsync.helpers.files import replace_file
 from vsync.helpers.text import size_text
 from vsync.helpers.text_table import say, show_all
-from vsync.types.status.states import LOSSES, StateRow
+from vsync.types.status.replicas import LOSSES, StateRow
 
 WAIT_S = 10.0  #: for each request
 

@@ -44,8 +44,7 @@ def web(url: str | None, listen: str, public: bool, hosts: tuple[str, ...]) -> i
     you have permission to see. To use the same secret on every start, set $VSYNC_WEB_SECRET.
     """
     from vsync.monitoring.web.monitor import Monitor
-    from vsync.monitoring.web.server import PageServer
-    from vsync.monitoring.web.shared_answers import SharedAnswers
+    from vsync.monitoring.web.server import PageServer, SharedAnswers
 
     host, port = listen_address(listen)
     secret, monitor = "" if public else _secret(), Monitor(url, "vsync web", public)

@@ -15,8 +15,7 @@ if TYPE_CHECKING:
     from importlib.resources.abc import Traversable
 
     from vsync.ipc.channel import Channel
-    from vsync.monitoring.health.finding import Finding
-    from vsync.monitoring.health.steps import Site
+    from vsync.monitoring.health.finding import Finding, Site
     from vsync.monitoring.metrics.metric import Metric
     from vsync.types.status.node import Status
 

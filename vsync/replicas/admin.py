@@ -18,7 +18,7 @@ from vsync.replicas.importing.snapshot_file import exported, read
 from vsync.replicas.importing.source import Imported
 from vsync.replicas.link import FIRST_PAUSE_S, FORMER_DAEMON, LONGEST_PAUSE_S, NOWHERE, Answer
 from vsync.replicas.upload import Contents, pieces_of
-from vsync.types.status.states import StateRow
+from vsync.types.status.replicas import StateRow
 
 _DELAYS = ("wait", "again", "backpressure", "unknown_service", "busy")
 

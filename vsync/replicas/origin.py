@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from vsync.replicas.importing.source import Imported, Source, order_of
 from vsync.replicas.link import NOWHERE, Answer, Link, Place, Rank
-from vsync.types.status.states import LOSSES
+from vsync.types.status.replicas import LOSSES
 
 RETURNING_S = 300.0  #: how long a member with ``snapshot`` waits for another one that may have the newest file
 IMPORTING_S = 5.0  #: how long any member waits for one that is present and has a file

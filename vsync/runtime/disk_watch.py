@@ -20,8 +20,7 @@ from vsync.ipc.framing import encode
 from vsync.ipc.listener import listen
 from vsync.ipc.restart_note import second_socket
 from vsync.runtime.storage.state_directory import SLOW_US
-from vsync.types.status.node import Disk
-from vsync.types.status.stores import STALLED_US
+from vsync.types.status.node import STALLED_US, Disk
 
 HUNG_US = 1_000_000  #: other nodes are told of a write that lasts this long
 SLOW_SHOWN_US = 300_000_000  #: for this time after a slow write the disk counts as slow

@@ -16,7 +16,7 @@ from functools import lru_cache, partial
 from typing import Protocol
 
 from vsync.store.copies import Announcement, Copy, Stamp, all_store, announcements, is_quorum, without_disks
-from vsync.types.status.stores import StoreStatus
+from vsync.types.status.node import StoreStatus
 from vsync.types.views import ClusterConfig, Member, View
 from vsync.wire.report_frame import MAX_PROBLEM, Report
 

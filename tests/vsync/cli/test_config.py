@@ -98,7 +98,7 @@ def test_the_preset_has_the_lease_that_the_guarantees_need(capsys) -> None:
 
 def test_the_suggested_preset_can_be_combined_with_a_value(capsys, monkeypatch) -> None:
     stalled = [{"name": "a", "pauses": {"last_us": 2_500_000}}]
-    monkeypatch.setattr("vsync.monitoring.health.short_stalls.stalled_nodes", lambda status: stalled)
+    monkeypatch.setattr("vsync.monitoring.health.hosts.stalled_nodes", lambda status: stalled)
 
     def notes():
         run(["check", "--json", "-t", "60", "--url", cluster["a"].url])

@@ -13,14 +13,12 @@ from tests.vsync.some_statuses import NODES, S, cluster, key_store
 from vsync.cli.commands import cli
 from vsync.cli.render_facts import troubles
 from vsync.monitoring.health import CHECKS, Level, findings, level
-from vsync.monitoring.health.finding import Details, warning
+from vsync.monitoring.health.configuration import pending_restart
+from vsync.monitoring.health.finding import Details, Site, warning
 from vsync.monitoring.health.network import closed_direct_paths
-from vsync.monitoring.health.remedies import CODES, with_remedy
+from vsync.monitoring.health.remedies import CODES, UNCERTAINTY, with_remedy
 from vsync.monitoring.health.sick_hosts import SYMPTOMS
-from vsync.monitoring.health.steps import Site
-from vsync.monitoring.health.uncertainty import UNCERTAINTY
-from vsync.monitoring.health.upgrades import pending_restart
-from vsync.monitoring.metrics.node import NODE
+from vsync.monitoring.metrics.metric import NODE
 from vsync.ring.states import Reason
 from vsync.services.view_history import ViewHistory
 from vsync.types.status.problem import HINTS, Problem

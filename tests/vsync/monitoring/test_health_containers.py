@@ -9,7 +9,7 @@ import pytest
 from tests.vsync.some_statuses import cluster
 from vsync.cluster.setup.diagnosis import LocalHost
 from vsync.monitoring.health import findings, remedies, unreachable
-from vsync.monitoring.health.steps import Site
+from vsync.monitoring.health.finding import Site
 
 SYSTEMD = re.compile("systemd|systemctl|journalctl|timedatectl|LimitNOFILE")
 POD, COMPOSE = "/var/lib/vsync/node", "/var/lib/vsync/state"

@@ -5,8 +5,7 @@ import pytest
 from tests.vsync.some_statuses import cluster
 from vsync.cluster.setup.diagnosis import LocalHost
 from vsync.monitoring.health import findings, remedies
-from vsync.monitoring.health.finding import warning
-from vsync.monitoring.health.steps import Site
+from vsync.monitoring.health.finding import Site, warning
 
 PROGRAM = "the program that embeds the node"
 DETAILS = {

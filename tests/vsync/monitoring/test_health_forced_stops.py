@@ -3,8 +3,7 @@
 import pytest
 
 from vsync.monitoring.health import remedies
-from vsync.monitoring.health.finding import warning
-from vsync.monitoring.health.steps import Site
+from vsync.monitoring.health.finding import Site, warning
 
 
 @pytest.mark.parametrize(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from vsync.monitoring.health import replicas
+from vsync.monitoring.health.stores import SHOWN, check_replicas
 
 FINE = {
     "group": "d", "node": 1, "session": 1, "name": "app", "pid": 9, "state": "current", "version": 0,
@@ -25,9 +25,9 @@ CASES = {
 
 @pytest.mark.parametrize(("before", "after", "codes"), CASES.values(), ids=CASES)
 def test_only_what_lasts_is_a_finding(before, after, codes):
-    assert [each.code for each in replicas.check({"nodes": []}, [FINE | before], [FINE | after])] == codes
+    assert [each.code for each in check_replicas({"nodes": []}, [FINE | before], [FINE | after])] == codes
 
 
 def test_a_stopped_program_with_many_replicas_does_not_flood_the_output():
     rows = [FINE | SILENT | {"group": f"d{number}"} for number in range(1000)]
-    assert len(list(replicas.check({"nodes": []}, rows, rows))) == replicas.SHOWN
+    assert len(list(check_replicas({"nodes": []}, rows, rows))) == SHOWN

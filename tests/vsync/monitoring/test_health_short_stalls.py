@@ -4,9 +4,10 @@ import pytest
 
 from tests.transcripts import PAST
 from tests.vsync.some_statuses import S, cluster
-from vsync.monitoring.health import Level, short_stalls
+from vsync.monitoring.health import Level
+from vsync.monitoring.health.finding import Site
+from vsync.monitoring.health.hosts import check_stalls
 from vsync.monitoring.health.remedies import with_remedy
-from vsync.monitoring.health.steps import Site
 from vsync.types.settings import Settings
 
 DEFAULTS = Settings().by_key()
@@ -32,7 +33,7 @@ def after_stall(stall=1.5, ended_ago=20, dropped_ago=20.5, uptime=600, primary=T
     ],
 )
 def test_an_exclusion_for_a_short_stall_gives_a_note(status):
-    (found,) = short_stalls.check(status, DEFAULTS)
+    (found,) = check_stalls(status, DEFAULTS)
     assert (found.code, found.level, found.nodes) == ("short_stalls", Level.OK, ("c",))
     assert PAST.search(found.cause)  # so a busy machine fails no test of a transcript
 
@@ -54,24 +55,24 @@ def test_an_exclusion_for_a_short_stall_gives_a_note(status):
     ],
 )
 def test_nothing_else_gives_it(status):
-    assert not list(short_stalls.check(status, DEFAULTS))
+    assert not list(check_stalls(status, DEFAULTS))
 
 
 def test_a_long_stall_is_judged_by_what_the_others_saw():
     """The node notices its exclusion only when it continues, and may then stall again."""
     status = after_stall(dropped_ago=50)
     status["facts"][2]["dropped"] = [{"id": 3, "ago_us": 21 * S, "why": "it lost contact with the other nodes"}]
-    assert not list(short_stalls.check(status, DEFAULTS))
+    assert not list(check_stalls(status, DEFAULTS))
 
 
 @pytest.mark.parametrize(("token_ms", "is_suggested"), [(250, True), (2000, True), (3000, False), (9000, False)])
 def test_timers_that_are_calm_already_get_no_note(token_ms, is_suggested):
     settings = DEFAULTS | {"timing.token_ms": token_ms, "timing.lease_ms": 12_000}
-    assert bool(list(short_stalls.check(after_stall(), settings))) is is_suggested
+    assert bool(list(check_stalls(after_stall(), settings))) is is_suggested
 
 
 def test_only_a_static_configuration_needs_its_files_edited():
-    (found,) = short_stalls.check(after_stall(), DEFAULTS)
+    (found,) = check_stalls(after_stall(), DEFAULTS)
     (command,) = with_remedy(found, Site(managed=True, node="a")).steps
     assert (command.host, command.command) == ("a", "vsync config set --timers calm")
     first, edit = with_remedy(found, Site(node="a")).steps

@@ -6,7 +6,7 @@ import pytest
 
 from tests.vsync.some_statuses import NODES, S, cluster, key_store
 from vsync.monitoring.health import findings
-from vsync.monitoring.health.steps import Site
+from vsync.monitoring.health.finding import Site
 from vsync.quorum.node_changes import overlap
 from vsync.types.node_list import NodeList, Peer
 

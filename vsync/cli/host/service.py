@@ -109,7 +109,7 @@ def _members_that_need_this_node(place: Place) -> list[str]:
     """Return the other members if they lose the quorum when this node stops."""
     from vsync.client.probe import probe
     from vsync.monitoring.health.finding import is_primary
-    from vsync.monitoring.health.margin import needed_members
+    from vsync.monitoring.health.votes import needed_members
 
     try:
         status = probe(place.socket, timeout=STATUS_S).status

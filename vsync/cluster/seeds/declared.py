@@ -14,7 +14,7 @@ from vsync.errors import VsyncError
 from vsync.helpers.logs import get_logger
 from vsync.runtime.gauges import edition
 from vsync.types.settings import Settings
-from vsync.types.status.declared import WAITED_FOR, Declared, differences, excess_ms
+from vsync.types.status.node import WAITED_FOR, Declared, differences, excess_ms
 
 _log = get_logger("vsync.seeds")
 

@@ -20,10 +20,9 @@ from vsync.errors import VsyncError
 from vsync.helpers.url import parse
 from vsync.ipc.portability import has_systemd
 from vsync.ipc.socket_channel import url_of
-from vsync.monitoring.health.finding import Diagnosis, Finding, fresh_facts, is_primary, warning
+from vsync.monitoring.health.configuration import pending_restart
+from vsync.monitoring.health.finding import Diagnosis, Finding, Site, fresh_facts, is_primary, warning
 from vsync.monitoring.health.remedies import with_remedy
-from vsync.monitoring.health.steps import Site
-from vsync.monitoring.health.upgrades import pending_restart
 from vsync.types.status.node import Status
 
 PATIENCE_S = 8.0  #: at least, for the disk and the other nodes; monitoring systems end a plugin after 10 s

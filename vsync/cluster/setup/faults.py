@@ -18,8 +18,7 @@ from vsync.config.addresses import is_local, port_in_use
 from vsync.config.file import Settings, load
 from vsync.config.plugins import load_services
 from vsync.errors import ConfigError, StateDirectoryError
-from vsync.monitoring.health.finding import Details, Diagnosis, critical, warning
-from vsync.monitoring.health.steps import Site
+from vsync.monitoring.health.finding import Details, Diagnosis, Site, critical, warning
 from vsync.runtime.config_check import start_obstacles
 from vsync.runtime.gauges import free_space
 from vsync.runtime.storage.state_directory import StateReader

@@ -8,27 +8,19 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
-from vsync.monitoring.health import (
-    configuration,
-    hosts,
-    join_ports,
-    membership,
-    network,
-    remote,
-    services,
-    sick_hosts,
-    stores,
-    upgrades,
-    votes,
-)
-from vsync.monitoring.health.finding import CHECKS, Diagnosis, Finding, Level, level
+from vsync.monitoring.health import configuration, hosts, membership, network, services, sick_hosts, stores, votes
+from vsync.monitoring.health.finding import CHECKS, Diagnosis, Finding, Level, Site, level
 from vsync.monitoring.health.hosts import unreachable
 from vsync.monitoring.health.remedies import with_remedy
-from vsync.monitoring.health.steps import Site
 from vsync.types.status.node import Status
 
 __all__ = ["CHECKS", "Finding", "Level", "findings", "level", "unreachable"]
 
+_CHECKS = (
+    sick_hosts.check, membership.check, votes.check, network.check_join_ports, network.check, hosts.check,
+    stores.check, services.check, configuration.check_keys, configuration.check_declared,
+    configuration.check_versions,
+)  # fmt: skip
 #: Faults of this host that keep it from all other nodes. An earlier one explains the later ones.
 _OWN_FAULTS = (
     "cloned",
@@ -47,20 +39,7 @@ _EFFECTS_OF_OLD_NODE = ("absent_apart", "kept_out", "on_probation", "ring_unstab
 
 def findings(status: Status, site: Site | None = None, local: Sequence[Diagnosis] = ()) -> list[Finding]:
     """Return all that needs an operator now, the worst first. ``local``: what the files of the host show."""
-    checks = (
-        sick_hosts,
-        membership,
-        votes,
-        join_ports,
-        network,
-        hosts,
-        stores,
-        services,
-        remote,
-        configuration,
-        upgrades,
-    )
-    found = _without_effects([*local, *(each for module in checks for each in module.check(status))])
+    found = _without_effects([*local, *(each for check in _CHECKS for each in check(status))])
     found = [_explained_by_loss(each, status) for each in found]
     if any(each.code == "file_unusable" for each in local):  # it tells what the daemon only hints at
         found = [each for each in found if (each.code, each.node) != ("next_start_fails", status["node"]["name"])]

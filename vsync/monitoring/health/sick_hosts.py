@@ -6,10 +6,8 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from vsync.helpers.text import duration
-from vsync.monitoring.health.finding import Details, Diagnosis, fresh_facts, names, warning
-from vsync.monitoring.health.join_ports import explained_nodes
-from vsync.monitoring.health.network import broken_paths, lossy_hosts, troubled_nodes
-from vsync.monitoring.health.steps import ANY_MEMBER
+from vsync.monitoring.health.finding import ANY_MEMBER, Details, Diagnosis, fresh_facts, names, warning
+from vsync.monitoring.health.network import broken_paths, explained_nodes, lossy_hosts, troubled_nodes
 from vsync.types.status.node import SickNode, Status, lock_summary
 
 

@@ -6,7 +6,7 @@ from typing import Any
 
 from vsync.services.states.messages import Place
 from vsync.services.states.state import LOG, State
-from vsync.types.status.states import StateRow
+from vsync.types.status.replicas import StateRow
 from vsync.types.views import RingId
 
 BLOCKS_AT_ONCE = 4096  #: keys in one reply

@@ -24,7 +24,7 @@ from vsync.services.states.reads import Action
 from vsync.services.states.state import State
 from vsync.store.blocks import RESERVE_BYTES
 from vsync.store.store import Store
-from vsync.types.status.states import StatesStatus
+from vsync.types.status.replicas import StatesStatus
 from vsync.types.views import MAX_MESSAGE, Member, View
 
 PERMISSIONS = 0o660  #: of a new state, unless its creator asks for others

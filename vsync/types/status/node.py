@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any, Literal, NotRequired, TypedDict
 
-from vsync.types.status.declared import Declared
 from vsync.types.status.problem import ProblemRow
-from vsync.types.status.states import StatesStatus
-from vsync.types.status.stores import StoreStatus
+from vsync.types.status.replicas import StatesStatus
 
 # -- membership
 
@@ -484,3 +482,54 @@ class Status(HostStatus):
 def lock_summary(status: Status) -> LockSummary | None:
     """Return the lock service's part of a status, if the node runs that service."""
     return status["services"].get("dlm")
+
+
+# -- declared --------------------------------------------------------------------------------------------------
+# What a host with seeds would give a new cluster, and how that differs from the cluster that it is in.
+
+WAITED_FOR = ("timing.lease_ms", "timing.keep_ms")  #: a new cluster waits for their sum before its first grant
+
+
+class Declared(TypedDict):
+    """Settings have the keys of ``vsync config show``."""
+
+    autopilot: dict[str, int]  #: the options that were specified, with the keys of ``AutopilotStatus``
+    settings: dict[str, Any]  #: those that the configuration file names
+    wait_ms: float  #: of a cluster that this host founds, with the defaults for what the file omits
+    in_force: dict[str, Any]  #: all settings of the present cluster; empty until it has agreed on them
+    secret_differs: NotRequired[bool]  #: the cluster admits hosts by a different join secret than this host's
+
+
+def differences(declared: Declared, autopilot: Mapping[str, Any]) -> dict[str, tuple[Any, Any]]:
+    """Return the declared value and the one in force, by key. ``autopilot`` is the cluster's, or empty."""
+    wanted, in_force = declared["autopilot"] | declared["settings"], {**autopilot, **declared["in_force"]}
+    return {key: (value, in_force[key]) for key, value in wanted.items() if in_force.get(key, value) != value}
+
+
+def excess_ms(declared: Declared) -> float:
+    """Return for how long locks of the present cluster could outlast the wait of one that this host founds."""
+    if not (declared["autopilot"].get("expect") and declared["in_force"]):
+        return 0
+    locks_last: float = sum(declared["in_force"][key] for key in WAITED_FOR)
+    return max(locks_last - declared["wait_ms"], 0)
+
+
+# -- stores ----------------------------------------------------------------------------------------------------
+# The status of a store (``vsync.store``).
+
+STALLED_US = 2_000_000  #: An older write shows that the disk is slow or hangs.
+
+
+class StoreStatus(TypedDict):
+    """What one node knows about the copies of a store."""
+
+    rows: int
+    has_disk: bool  #: False without a state directory.
+    has_copy: bool  #: False on a new or lost disk, until it has got the rows of the others.
+    writing_us: int  #: The age of this node's unfinished write, or 0.
+    problem: str  #: Why that write has failed, or else why the disk should get no more data.
+    waited_us: int  #: The age of the oldest change that no quorum has stored, or 0.
+    lagging: list[int]  #: The members that have not stored it.
+    former_release: list[int]  #: Nodes that ran 0.6.0 when last seen. Nothing is guaranteed while there are any.
+    without_disks: list[int]  #: The members without a state directory, if they have half of the votes or more.
+    waits_for_copies: bool  #: The state is lost, and the members have too few copies to continue.

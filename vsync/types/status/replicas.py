@@ -1,4 +1,4 @@
-"""A replica, as ``vsync groups`` and ``vsync check`` see it."""
+"""Replicas and replicated states, as ``vsync groups``, ``vsync states`` and ``vsync check`` see them."""
 
 from __future__ import annotations
 
@@ -20,3 +20,42 @@ class ReplicaRow(TypedDict):
     behind: int | None  #: compared with the newest copy that has reported; an upper bound if there is no answer
     awaited: list[str]  #: the names of absent nodes that may have the state
     snapshot: str | None  #: what became of its snapshot file at its start, such as "continued" or "outdated"
+
+
+#: Why confirmed writes may be missing, for people.
+LOSSES = {
+    "disks_lost": "too many nodes have lost their disks",
+    "overridden": "an operator has let a minority of the nodes continue",
+    "not_binding": "the cluster was restored from a backup, which has no states",
+    "used": "the library of 0.6.0 has had a state of this name that has not been imported",
+    "too_many_used": "the library of 0.6.0 has used more names than the nodes can remember",
+}
+
+
+class StateRow(TypedDict):
+    """One name in a listing. Sizes are bytes."""
+
+    name: str
+    exists: bool  #: False while its first checkpoint is uploaded, or if only 0.6.0 has used the name.
+    lost: str  #: A key of ``LOSSES``, or empty.
+    owner: int | None
+    group: int | None
+    permissions: int | None
+    generation: str
+    version: int
+    size: int  #: of the newest checkpoint
+    log_size: int  #: of the writes since then
+    limit: int
+    checkpoints: int
+
+
+class StatesStatus(TypedDict):
+    """What one node knows about the states. It names none, because any user may read it."""
+
+    count: int
+    obstacle: str  #: Why this node serves no state, for people.
+    doubt: str  #: A key of ``LOSSES`` if states may be missing altogether, or empty.
+    lost: int  #: How many states wait for ``resume``.
+    missing_blocks: int  #: How many blocks this node has yet to fetch.
+    shortage: str  #: Why this node's disk should get no more data, for people.
+    full_disks: str  #: Names the disks because of which writes are refused, for people.

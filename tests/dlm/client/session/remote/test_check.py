@@ -8,7 +8,7 @@ from tests.lab.ring.remote_access import RemoteAccess
 from tests.timers import LiveCluster
 from tests.waiting import until
 from vsync.ipc.remote.key_changes import revoke_key
-from vsync.monitoring.health import remote
+from vsync.monitoring.health import configuration
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
@@ -37,7 +37,7 @@ def settled(cluster, node):
 def test_key_lists_that_differ_are_reported_at_each_node(cluster):
     revoke_key(cluster.folder / "clients.keys", "test")
     for node in "abc":
-        (finding,) = until(lambda node=node: list(remote.check(settled(cluster, node))))
+        (finding,) = until(lambda node=node: list(configuration.check_keys(settled(cluster, node))))
         assert "the key lists differ" in finding.cause
     shutil.copy(cluster.folder / "clients.keys", cluster.folder / "b.keys")
-    until(lambda: not list(remote.check(settled(cluster, "a"))))
+    until(lambda: not list(configuration.check_keys(settled(cluster, "a"))))
