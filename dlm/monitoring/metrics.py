@@ -14,7 +14,7 @@ from vsync.errors import RequestFailed, VsyncError
 from vsync.ipc.channel import Channel
 from vsync.ipc.socket_channel import connect
 from vsync.monitoring.extension import Scrape
-from vsync.monitoring.metrics import reader
+from vsync.monitoring.metrics import status_reader
 from vsync.monitoring.metrics.metric import Metric, one_of, seconds
 from vsync.types.status.node import Status
 
@@ -124,14 +124,14 @@ class JobReader:
                     contextlib.closing(connect(self._url, "vsync metrics")) as channel,
                 ):
                     self._last = {(self._space, name): self._success(channel, name) for name in self._names}
-                self._until = time.monotonic() + reader.KEEP_S
+                self._until = time.monotonic() + status_reader.KEEP_S
             return self._last
 
     def _success(self, channel: Channel, name: str) -> float:
         """Every node has the record of a job, so no other node is asked."""
         args = {"space": self._space, "name": name.encode(), "local": True}
         try:
-            row: NameRow = channel.call("dlm", "show", args, reader.TIMEOUT_S)
+            row: NameRow = channel.call("dlm", "show", args, status_reader.TIMEOUT_S)
         except RequestFailed as error:
             if error.code not in ("unknown", "no_space"):
                 raise

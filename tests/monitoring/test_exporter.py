@@ -22,7 +22,7 @@ from tests.timers import LiveCluster
 from vsync import cli
 from vsync.client.probe import Probe, Trouble
 from vsync.client.readiness import why_not_live, why_not_ready
-from vsync.monitoring.metrics import reader
+from vsync.monitoring.metrics import status_reader
 from vsync.monitoring.metrics.exporter import MAX_CONNECTIONS
 from vsync.service import Service
 
@@ -38,7 +38,7 @@ def cluster():
 
 @pytest.fixture
 def port(cluster, monkeypatch):
-    monkeypatch.setattr(reader, "KEEP_S", 0)
+    monkeypatch.setattr(status_reader, "KEEP_S", 0)
     with exporter(cluster["a"].url) as port:
         becomes(lambda: get(port, "/readyz"), OK)
         yield port
@@ -83,7 +83,7 @@ def test_only_named_jobs_have_a_metric_of_their_last_success(cluster, port):
 
 
 def test_many_scrapes_are_one_request_to_the_daemon(cluster, port, monkeypatch):
-    monkeypatch.setattr(reader, "KEEP_S", 3600)
+    monkeypatch.setattr(status_reader, "KEEP_S", 3600)
     with vsync.connect(cluster["a"].url) as client, ThreadPoolExecutor(8) as pool:
         before = client.status()["io"]["sessions_opened"]
         assert set(pool.map(lambda path: get(port, path)[0], ["/metrics", "/livez", "/readyz"] * 10)) == {200}
@@ -133,7 +133,7 @@ def test_a_daemon_that_does_not_admit_the_exporter_is_not_restarted(kind):
 def test_a_node_without_view_facts_and_lock_service(cluster, port, monkeypatch):
     status = cluster.status("a") | {"view": None}
     del status["facts"], status["services"]["dlm"]
-    monkeypatch.setattr(reader, "probe", lambda *_, **__: Probe(status, None))
+    monkeypatch.setattr(status_reader, "probe", lambda *_, **__: Probe(status, None))
     found = samples(port)
     assert (found["vsync_up"], found["vsync_primary"], found["vsync_ready"]) == (1, 0, 0)
     assert not [series for series in found if series.startswith(("dlm_", "vsync_open_fds"))]

@@ -21,7 +21,7 @@ from tests.lab.ring_bench.failover.cables import RelayCables
 from tests.monitoring.stage import CONFIGS, Prometheus, becomes, exporter, get, promtool, samples, tool
 from tests.timers import LiveCluster
 from vsync import cli
-from vsync.monitoring.metrics import reader
+from vsync.monitoring.metrics import status_reader
 from vsync.monitoring.metrics.metric import NODE
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
@@ -33,8 +33,8 @@ def scene(tmp_path_factory):
     tool("prometheus")
     with contextlib.ExitStack() as stack:
         patch = stack.enter_context(pytest.MonkeyPatch.context())
-        patch.setattr(reader, "KEEP_S", 0.1)
-        patch.setattr(reader, "TIMEOUT_S", 0.2)  # a scrape may take only as long as the short interval
+        patch.setattr(status_reader, "KEEP_S", 0.1)
+        patch.setattr(status_reader, "TIMEOUT_S", 0.2)  # a scrape may take only as long as the short interval
         cluster = stack.enter_context(contextlib.closing(LiveCluster(links=2, settings={"transport": "udp"})))
         cables = stack.enter_context(contextlib.closing(RelayCables(cluster, "udp")))
         ports = {node.name: stack.enter_context(exporter(node.url)) for node in cluster.nodes}

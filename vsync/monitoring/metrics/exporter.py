@@ -19,7 +19,7 @@ from vsync.ipc.bounded_server import BoundedServer
 from vsync.monitoring.extension import Scrape, load_extension
 from vsync.monitoring.health import CHECKS, Finding, Level, findings, level, unreachable
 from vsync.monitoring.metrics.metric import NODE, Metric, one_of
-from vsync.monitoring.metrics.reader import Reader
+from vsync.monitoring.metrics.status_reader import Reader
 
 MAX_CONNECTIONS = 64
 PROBES = {"/livez": why_not_live, "/readyz": why_not_ready}
