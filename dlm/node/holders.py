@@ -11,8 +11,8 @@ from dlm.table.grants.lock import CONFLICTS, NOBODY, UNITS, Key, Lock
 from dlm.table.messages import split_key
 from dlm.table.names.packing import contents
 from dlm.table.table import Table
+from dlm.types.status import LockRow
 from vsync.service import Credentials
-from vsync.types.status.rows import LockRow
 
 MAX_NAMED = 3  #: holders in one refusal
 MAX_SCANNED = 256  #: locks of one name, because all of its waiters may time out together

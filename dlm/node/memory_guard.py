@@ -24,7 +24,7 @@ from dlm.table.messages import split_key
 from dlm.table.names.packing import contents
 from vsync.types import limits
 from vsync.types.limits import MemoryUse, user_of
-from vsync.types.status.locks import ServiceFinding
+from vsync.types.status.node import ServiceFinding
 
 SHORT = "dlm.memory_short"
 NAME_BYTES = 2000  #: the load of a name, about that of a lock. It stands for the locks of other nodes, too

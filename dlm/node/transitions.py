@@ -33,8 +33,8 @@ from dlm.table.copies.surviving_state import (
 from dlm.table.copies.table_copy import State
 from dlm.table.messages import Message, keys_of
 from dlm.table.table import Table
+from dlm.types.status import TableOrigin
 from vsync.quorum.policy import newest_primary
-from vsync.types.status.locks import TableOrigin
 from vsync.types.views import NO_RING, View
 
 TRANSFERS = 3  #: corrupt transfers in a row after which this node stops asking for another view

@@ -7,16 +7,17 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+from dlm.monitoring.metrics import JOBS, LOCKS
 from docs.tools.text import markdown
-from vsync.monitoring.metrics import collector, jobs, locks, node
-from vsync.monitoring.metrics.metric import Metric
+from vsync.monitoring.metrics import exporter
+from vsync.monitoring.metrics.metric import NODE, Metric
 
 RULES = Path(__file__).parents[2] / "configs/monitoring/alerts.yml"
 _LABEL = r"\{\{ \$(?:labels\.)?(\w+).*?\}\}"
 PARTS: dict[str, tuple[Metric[Any], ...]] = {
-    "Health": (*collector.DAEMON, *collector.CHECK),
-    "Node": node.NODE,
-    "Locks": (*locks.LOCKS, *jobs.JOBS),
+    "Health": (*exporter.DAEMON, *exporter.CHECK),
+    "Node": NODE,
+    "Locks": (*LOCKS, *JOBS),
 }
 
 

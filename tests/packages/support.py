@@ -44,7 +44,7 @@ for package in sys.argv[1:]:
         except ModuleNotFoundError as error:
             extras = {"pytest_dlm": "pytest", "dlm.tooz_driver": "tooz",
                       "vsync.monitoring.metrics": "prometheus_client"}
-            if error.name != extras.get(".".join(name.split(".")[:2])):
+            if not any(name.startswith(package) and error.name == extra for package, extra in extras.items()):
                 raise
 """
 

@@ -20,12 +20,12 @@ VSYNC = (
     "monitoring", "cluster.install", "cluster.setup", "cluster", "cli",
 )  # fmt: skip
 #: A node never loads what programs use, and a program never loads the lock table.
-DLM_NODE = ("protocol", "types", "table", "table.copies", "node", "plugin")
+DLM_NODE = ("protocol", "types", "table", "table.copies", "node", "monitoring", "plugin")
 DLM_CLIENT = (
     "protocol", "types", "errors", "client.session", "recipes", "client", "client.aio", "aio", "libdlm",
     "tooz_driver",
 )  # fmt: skip
-DLM_TOP = ("monitoring", "testing", "cli")
+DLM_TOP = ("testing", "cli")
 
 
 def below(*orders: tuple[str, ...]) -> dict[str, set[str]]:

@@ -5,7 +5,7 @@ import tomllib
 
 from docs.tools import codes
 from tests.repo.pages import MANUAL, ROOT, anchors, blocks
-from vsync.monitoring.health.steps import Step
+from vsync.monitoring.health.finding import Step
 
 DOCS = ROOT / "docs"
 

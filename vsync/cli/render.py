@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING, Any, cast
 from vsync.helpers.text import as_word, duration, one_line, setting
 from vsync.helpers.text_table import say, show
 from vsync.monitoring.health import finding, sick_hosts, stores
+from vsync.monitoring.health.configuration import pending_upgrade
+from vsync.monitoring.health.finding import Site
 from vsync.monitoring.health.network import reached_by_tcp_only
 from vsync.monitoring.health.remedies import with_remedy
-from vsync.monitoring.health.steps import Site
-from vsync.monitoring.health.upgrades import pending_upgrade
 from vsync.types.status.node import Status
 from vsync.types.status.replicas import ReplicaRow
 

@@ -44,8 +44,7 @@ def web(url: str | None, listen: str, public: bool, hosts: tuple[str, ...]) -> i
     you have permission to see. To use the same secret on every start, set $VSYNC_WEB_SECRET.
     """
     from vsync.monitoring.web.monitor import Monitor
-    from vsync.monitoring.web.server import PageServer
-    from vsync.monitoring.web.shared_answers import SharedAnswers
+    from vsync.monitoring.web.server import PageServer, SharedAnswers
 
     host, port = listen_address(listen)
     secret, monitor = "" if public else _secret(), Monitor(url, "vsync web", public)
@@ -96,7 +95,7 @@ def top(url: str | None, once: bool, interval: float) -> int:
     Press f, w, n or v to show only one of these sections, a to show all of them, and q to quit. Scroll with the
     arrow keys, j, k, PgUp, PgDn, Home and End.
     """
-    from vsync.monitoring.web import screen
+    from vsync.monitoring.web import top as screen
     from vsync.monitoring.web.monitor import Monitor
 
     with contextlib.closing(Monitor(url, "vsync top")) as monitor:

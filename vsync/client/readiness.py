@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from vsync.client.probe import Probe
-from vsync.types.status.locks import LockStatus
+from vsync.types.status.node import LockSummary
 
 _NOT_LIVE = {
     "not_running": "vsyncd is not running",
@@ -55,7 +55,7 @@ def missing_copies(status: Mapping[str, Any]) -> str:
     return ""
 
 
-def _why_no_locks(locks: LockStatus) -> str | None:
+def _why_no_locks(locks: LockSummary) -> str | None:
     """Fencing and recovery do not count: they concern all nodes alike, and recovery needs a client."""
     if "draining" in locks and locks["draining"] is not None:
         return "the node is draining"

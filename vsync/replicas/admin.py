@@ -17,7 +17,7 @@ from vsync.helpers.timeouts import countdown, seconds_to_wait
 from vsync.replicas.importing import Imported, exported, read
 from vsync.replicas.link import FIRST_PAUSE_S, FORMER_DAEMON, LONGEST_PAUSE_S, NOWHERE, Answer
 from vsync.replicas.upload import Contents, pieces_of
-from vsync.types.status.states import StateRow
+from vsync.types.status.replicas import StateRow
 
 _DELAYS = ("wait", "again", "backpressure", "unknown_service", "busy")
 

@@ -27,7 +27,7 @@ from vsync.replicas.importing import Imported, Source, order_of
 from vsync.replicas.link import CONTENDED, NOWHERE, Answer, Asker, Link, Machine, Place, Rank, describe
 from vsync.replicas.own_calls import Call, Outbox
 from vsync.replicas.upload import Contents, Upload
-from vsync.types.status.states import LOSSES
+from vsync.types.status.replicas import LOSSES
 from vsync.types.views import RingId, is_member_data
 
 SAVE_AGAIN_S = 10.0  #: after a checkpoint has failed, unless a write needs one

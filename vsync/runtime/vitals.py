@@ -34,8 +34,7 @@ from vsync.transport.redundant import RedundantLinks
 from vsync.types.limits import MemoryUse, notable_percent
 from vsync.types.node_list import NodeList
 from vsync.types.settings import Settings
-from vsync.types.status.node import Disk
-from vsync.types.status.stores import STALLED_US
+from vsync.types.status.node import STALLED_US, Disk
 from vsync.types.views import ClusterConfig
 
 LAST_WORDS = 300  #: characters

@@ -21,8 +21,7 @@ from dlm.protocol import arguments
 from dlm.table.messages import key_of, split_key
 from dlm.table.names import past
 from dlm.table.names.directory import Placement
-from vsync.types.status.locks import LockStatus
-from vsync.types.status.rows import Wait, Waits
+from dlm.types.status import LockStatus, Wait, Waits
 
 # -- longest waits ---------------------------------------------------------------------------------------------
 # The request ``waits``: who has waited longest in the cluster. It is a question, so it works in turns.

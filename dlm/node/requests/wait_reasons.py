@@ -16,7 +16,7 @@ from dlm.table.lockspace_options import DELAY, FENCING, RECOVERY
 from dlm.table.messages import split_key
 from vsync.helpers.text import as_word, shell_words
 from vsync.store.store import REPAIR_US
-from vsync.types.status.rows import WaitReason
+from vsync.types.status.node import WaitReason
 
 FOR = (
     "quorum", "catch-up", "transfer", "lease", "leaving", "draining", "horizon", "fencing", "recovery", "delay",

@@ -25,10 +25,9 @@ from vsync.errors import ConfigError, VsyncError
 from vsync.helpers.url import parse
 from vsync.ipc.portability import has_systemd
 from vsync.ipc.socket_channel import url_of
-from vsync.monitoring.health.finding import Diagnosis, Finding, Level, fresh_facts, is_primary, warning
+from vsync.monitoring.health.configuration import pending_restart
+from vsync.monitoring.health.finding import Diagnosis, Finding, Level, Site, fresh_facts, is_primary, warning
 from vsync.monitoring.health.remedies import with_remedy
-from vsync.monitoring.health.steps import Site
-from vsync.monitoring.health.upgrades import pending_restart
 from vsync.types.node_list import parse_address
 from vsync.types.status.node import NodeRow, Status
 

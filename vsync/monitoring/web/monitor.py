@@ -8,16 +8,16 @@ from typing import Any
 from vsync.client.probe import probe
 from vsync.errors import VsyncError
 from vsync.helpers.clock import boot_us
-from vsync.helpers.text import one_line
+from vsync.helpers.text import duration, one_line
 from vsync.helpers.url import parse
 from vsync.ipc.channel import Channel
 from vsync.ipc.socket_channel import connect, url_of
+from vsync.monitoring.extension import PageReader, Question, Row, load_extension
 from vsync.monitoring.health import findings, level, unreachable
-from vsync.monitoring.web.cluster import Row, describe
-from vsync.monitoring.web.locks import LockReader, Query
-from vsync.monitoring.web.one_lock import LockAddress
-from vsync.monitoring.web.wait_graph import wait_graph
-from vsync.types.status.node import Status
+from vsync.monitoring.health.finding import fresh_facts
+from vsync.monitoring.health.sick_hosts import condition, diagnosed_nodes
+from vsync.monitoring.health.votes import margin
+from vsync.types.status.node import Link, NodeFacts, NodeRow, Status
 
 STATUS_S = 1.0
 RATE_US = 90_000_000  #: counters that are further apart say nothing about the present
@@ -29,11 +29,15 @@ class Monitor:
     """One thread at a time may take snapshots, and another one may search. All text in the results is escaped."""
 
     def __init__(self, url: str | None, name: str, public: bool = False) -> None:
-        """Raises ``NotConnected`` if ``url`` cannot be that of a daemon. ``LockReader`` explains ``public``."""
+        """Raises ``NotConnected`` if ``url`` cannot be that of a daemon.
+
+        ``public``: show only lockspaces that every user may open.
+        """
         self._url, self._name, self._public = url_of(url), name, public
         parse(self._url)
+        self._extension = load_extension()
         self._channel: Channel | None = None
-        self._reader: LockReader | None = None
+        self._reader: PageReader | None = None
         self._last: Row = {"cluster": None, "locks": None, "taken_us": None}
         self._grants = (0, 0, 0)  #: incarnation, time, counter
 
@@ -50,33 +54,26 @@ class Monitor:
                 self._channel = connect(self._url, self._name)
         assert status is not None
         found, now = findings(status), boot_us()
+        names, grants = self._extension.figures(status)
         self._last = _escaped({
             "gone": False,
             "taken_us": now,
             "public": self._public,
             "level": level(found).name.lower(),
             "findings": [each.as_dict() for each in found],
-            "cluster": {**describe(status), "grants_per_s": self._rate(status, now)},
+            "cluster": {**describe(status), "names": names, "grants_per_s": self._rate(status, now, grants)},
             "locks": self._locks(status),
         })  # fmt: skip
         return dict(self._last)
 
-    def find(self, query: Query) -> Row:
-        """Return a page of names, or the ``problem``."""
+    def answer(self, question: Question) -> Row:
+        """Return a page of names or the view of one lock, or the ``problem``."""
         reader = self._reader
         try:
-            return dict(_escaped(reader.find(query) if reader else {"problem": NO_ANSWER}))
-        except (VsyncError, OSError) as error:
-            return _problem(error)
-
-    def lock(self, address: LockAddress) -> Row:
-        """Return the view of one lock. With a ``problem`` it has only name and lockspace."""
-        reader = self._reader
-        try:
-            found = reader.lock(address) if reader else {"problem": NO_ANSWER}
+            found = reader.answer(question) if reader else {"problem": NO_ANSWER}
         except (VsyncError, OSError) as error:
             found = _problem(error)
-        return dict(_escaped({**address._asdict(), **found}))
+        return dict(_escaped({**question.subject(), **found}))
 
     def close(self) -> None:
         """End the session."""
@@ -94,17 +91,15 @@ class Monitor:
         return None
 
     def _locks(self, status: Status) -> Row:
-        if self._channel is None or "dlm" not in status["services"]:
-            return {"problem": NO_ANSWER if self._channel is None else NO_SERVICE}
-        self._reader = LockReader(self._channel, {row["id"]: row["name"] for row in status["nodes"]}, self._public)
+        if self._channel is None:
+            return {"problem": NO_ANSWER}
+        self._reader = self._extension.page_reader(self._channel, status, self._public)
         try:
-            locks = self._reader.waits()
+            return self._reader.overview() if self._reader else {"problem": NO_SERVICE}
         except (VsyncError, OSError) as error:
             return _problem(error)
-        return {**locks, "graph": wait_graph(locks["waits"])}
 
-    def _rate(self, status: Status, now: int) -> int | None:
-        grants: int | None = status["services"].get("dlm", {}).get("grants")
+    def _rate(self, status: Status, now: int, grants: int | None) -> int | None:
         if grants is None:
             return None
         (incarnation, then, before), self._grants = self._grants, (status["node"]["incarnation"], now, grants)
@@ -125,3 +120,92 @@ def _escaped(value: Any) -> Any:
     if isinstance(value, bytes):
         value = value.decode(errors="backslashreplace")
     return one_line(value) if isinstance(value, str) else value
+
+
+# -- cluster ---------------------------------------------------------------------------------------------------
+# What page and screen show of a status: nodes, paths and views.
+
+
+def describe(status: Status) -> Row:
+    """Return the cluster as the node of ``status`` sees it."""
+    view, spare = status["view"], margin(status)
+    return {
+        "name": status["cluster"],
+        "node": status["node"]["name"],
+        "view": view and view["id"],
+        "primary": bool(view and view["primary"]),
+        "since": view and duration(status["since_us"] or 0),
+        "votes": f"{status['votes']} of {status['expected_votes']} votes",
+        "margin": spare and {"nodes": spare.at_once, "text": spare.text, "needed": spare.needed},
+        "ring": status["ring"]["state"],
+        "nodes": [_node(status, row) for row in sorted(status["nodes"], key=lambda row: row["id"])],
+        "history": _history(status),
+    }
+
+
+def _node(status: Status, row: NodeRow) -> Row:
+    facts = next((each for each in fresh_facts(status) if each["id"] == row["id"]), None)
+    links = [each for each in status.get("transport", {}).get("links", ()) if each["name"] == row["name"]]
+    absence = next((each["text"] for each in status.get("absent", ()) if each["id"] == row["id"]), "")
+    sick = diagnosed_nodes(status).get(row["id"])
+    return {
+        "id": row["id"],
+        "name": row["name"],
+        "address": row["address"],
+        "votes": row["votes"],
+        "member": row["member"],
+        "state": "sick" if sick else row["state"],
+        "local": row["local"],
+        "why": condition(sick) if sick else absence,
+        "version": facts["version"] if facts else None,
+        "uptime": duration(facts["uptime_us"]) if facts else None,
+        "pauses": facts["pauses"]["count"] if facts else None,
+        "host": _host(facts) if facts else [],
+        "paths": {str(other["id"]): _path(facts, other["id"]) for other in status["nodes"] if other is not row},
+        "links": [_link(each) for each in links],
+    }
+
+
+def _host(facts: NodeFacts) -> list[list[str]]:
+    """Return what a node says of its host, as titles and texts."""
+    pauses, disk, files = facts["pauses"], facts["disk"], facts["descriptors"]
+    paused = f"{pauses['count']}, the longest {duration(pauses['longest_us'])}" if pauses["count"] else "none"
+    free = "" if disk["free_bytes"] is None else f", {disk['free_bytes'] / 2**30:.1f} GiB free"
+    return [
+        ["Pauses", paused],
+        ["Disk", disk["state"].replace("_", " ") + free],
+        ["Open files", f"{files['open']:,} of {files['limit']:,}"],
+        *([["Draining", "the node grants no new locks"]] if facts.get("drains") else []),
+    ]
+
+
+def _path(facts: NodeFacts | None, sender: int) -> str:
+    """Return how the node of ``facts`` hears ``sender``."""
+    if not facts:
+        return "unknown"
+    if sender not in facts["hears"]:
+        return "broken"
+    return "degraded" if any(node == sender for node, _ in facts["links_down"]) else "fine"
+
+
+def _link(row: Link) -> Row:
+    up = row["state"] == "up"
+    text = f"{row['rtt_us'] / 1000:.1f} ms" if up and row["rtt_us"] is not None else row["state"]
+    loss = f", {row['loss']:g} % lost" if up else ""
+    return {"up": up, "text": text, "detail": f"link {row['link']}, {row['address']}{loss}"}
+
+
+def _history(status: Status) -> list[Row]:
+    """Return the views, the newest first."""
+    return [
+        {
+            "id": row["id"],
+            "primary": row["primary"],
+            "text": row["text"],
+            "ago": duration(row["ago_us"]),
+            "members": len(row["members"]),
+            "left": len(row["left"]),
+            "changed": [*row["joined"], *row["left"]],
+        }
+        for row in reversed(status.get("history", ()))
+    ]

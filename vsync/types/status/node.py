@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any, Literal, NotRequired, TypedDict
 
-from vsync.types.status.declared import Declared
-from vsync.types.status.locks import LockStatus
 from vsync.types.status.problem import ProblemRow
-from vsync.types.status.states import StatesStatus
-from vsync.types.status.stores import StoreStatus
+from vsync.types.status.replicas import StatesStatus
 
 # -- membership
 
@@ -401,13 +398,51 @@ class NodeListStatus(TypedDict):
     manual: NotRequired[ManualMembership]
 
 
+class ServiceFinding(TypedDict):
+    """What a service wants ``vsync check`` to report."""
+
+    level: str
+    cause: str
+    check: NotRequired[str]
+    code: NotRequired[str]
+    remedy: NotRequired[str]
+    command: NotRequired[str]  #: if the remedy is a command for this node
+
+
+class Draining(TypedDict):
+    since_us: int
+    by: str
+
+
+#: Why a node defers grants.
+WaitReason = TypedDict("WaitReason", {
+    "for": str, "node": int | None, "nodes": list[int], "space": str | None, "since_us": int | None,
+    "until_us": int | None, "text": str, "remedy": str,
+})  # fmt: skip
+
+
+class LockSummary(TypedDict):
+    """What ``vsync status`` and the health probes read of the lock service. They must not wait for ``import dlm``.
+
+    ``dlm.types.status.LockStatus`` has the other keys.
+    """
+
+    state: str
+    notice: str
+    findings: list[ServiceFinding]
+    waiting: list[WaitReason]
+    draining: Draining | None
+    keep_ms: int  #: 0: no lock is kept from now on
+    lease_left_ms: int
+
+
 class Services(TypedDict, total=False):
     """By name. Other packages may add theirs."""
 
     group: dict[str, Any]
     nodes: NodeListStatus
     states: StatesStatus
-    dlm: LockStatus
+    dlm: LockSummary
 
 
 # -- all of it
@@ -442,3 +477,59 @@ class Status(HostStatus):
     stores: NotRequired[dict[str, StoreStatus]]  #: By name. A daemon of 0.6.0 has none.
     bad_messages: int
     more_groups: NotRequired[bool]
+
+
+def lock_summary(status: Status) -> LockSummary | None:
+    """Return the lock service's part of a status, if the node runs that service."""
+    return status["services"].get("dlm")
+
+
+# -- declared --------------------------------------------------------------------------------------------------
+# What a host with seeds would give a new cluster, and how that differs from the cluster that it is in.
+
+WAITED_FOR = ("timing.lease_ms", "timing.keep_ms")  #: a new cluster waits for their sum before its first grant
+
+
+class Declared(TypedDict):
+    """Settings have the keys of ``vsync config show``."""
+
+    autopilot: dict[str, int]  #: the options that were specified, with the keys of ``AutopilotStatus``
+    settings: dict[str, Any]  #: those that the configuration file names
+    wait_ms: float  #: of a cluster that this host founds, with the defaults for what the file omits
+    in_force: dict[str, Any]  #: all settings of the present cluster; empty until it has agreed on them
+    secret_differs: NotRequired[bool]  #: the cluster admits hosts by a different join secret than this host's
+
+
+def differences(declared: Declared, autopilot: Mapping[str, Any]) -> dict[str, tuple[Any, Any]]:
+    """Return the declared value and the one in force, by key. ``autopilot`` is the cluster's, or empty."""
+    wanted, in_force = declared["autopilot"] | declared["settings"], {**autopilot, **declared["in_force"]}
+    return {key: (value, in_force[key]) for key, value in wanted.items() if in_force.get(key, value) != value}
+
+
+def excess_ms(declared: Declared) -> float:
+    """Return for how long locks of the present cluster could outlast the wait of one that this host founds."""
+    if not (declared["autopilot"].get("expect") and declared["in_force"]):
+        return 0
+    locks_last: float = sum(declared["in_force"][key] for key in WAITED_FOR)
+    return max(locks_last - declared["wait_ms"], 0)
+
+
+# -- stores ----------------------------------------------------------------------------------------------------
+# The status of a store (``vsync.store``).
+
+STALLED_US = 2_000_000  #: An older write shows that the disk is slow or hangs.
+
+
+class StoreStatus(TypedDict):
+    """What one node knows about the copies of a store."""
+
+    rows: int
+    has_disk: bool  #: False without a state directory.
+    has_copy: bool  #: False on a new or lost disk, until it has got the rows of the others.
+    writing_us: int  #: The age of this node's unfinished write, or 0.
+    problem: str  #: Why that write has failed, or else why the disk should get no more data.
+    waited_us: int  #: The age of the oldest change that no quorum has stored, or 0.
+    lagging: list[int]  #: The members that have not stored it.
+    former_release: list[int]  #: Nodes that ran 0.6.0 when last seen. Nothing is guaranteed while there are any.
+    without_disks: list[int]  #: The members without a state directory, if they have half of the votes or more.
+    waits_for_copies: bool  #: The state is lost, and the members have too few copies to continue.

@@ -1,8 +1,97 @@
-"""The rows of locks, waits and lockspaces in the replies of the lock service (docs/ipc.md)."""
+"""The status of the lock service (``services.dlm``) and the rows in its replies, as types (docs/ipc.md).
+
+At run time they are plain dictionaries. Times that end in ``_us`` are microseconds.
+"""
 
 from __future__ import annotations
 
-from typing import NotRequired, TypedDict
+from typing import NotRequired, TypedDict, cast
+
+from vsync.types.status.node import LockSummary, Status, WaitReason, lock_summary
+
+
+class TableOrigin(TypedDict):
+    """Where this node's lock table came from."""
+
+    #: ``running``, ``saved`` or ``new``; or why it started empty: ``not_saved``, ``outdated``, ``no_proof``
+    code: str
+    text: str
+
+
+class FencingRow(TypedDict):
+    """An incarnation that has failed and is still to be fenced."""
+
+    node: int
+    name: str
+    incarnation: int
+    spaces: list[str]
+    since_us: int
+    actor: int | None
+    step: str | None
+    due_us: int | None
+    attempts: int
+    given_up: int
+    exit: int | None
+    said: str
+
+
+class LongestWait(TypedDict):
+    """In the lockspace ``default`` it has all keys of ``Wait``, with the name as text."""
+
+    space: str
+    waited_us: int
+    name: NotRequired[str]
+    by: NotRequired[list[Blocker]]
+    recipe: NotRequired[RecipeWait]
+    job: NotRequired[bool]
+
+
+class Waiting(TypedDict):
+    waiters: int
+    longest_wait: LongestWait | None
+    #: The same without the standby candidates of elections, which wait by design.
+    longest_blocked: LongestWait | None
+
+
+class LockStatus(LockSummary, Waiting):
+    ring: str
+    applied: int
+    names: int
+    private: int
+    shared: int
+    handover: int
+    spaces: int
+    handles: int
+    kept: int  #: in the whole cluster, with the parked ones
+    parked: int
+    cleaning: bool
+    outbox: int
+    sent: int
+    fast: int
+    ignored: int
+    checksum: str
+    checked: int
+    diverged: int
+    deadlock_searches: int
+    deadlocks: int
+    grants: int
+    refusals: dict[str, int]
+    lost: int
+    broken: int
+    deferred: int
+    fences: list[FencingRow]
+    generation: int
+    grants_wait_ms: int
+    #: ``None`` before the first primary view.
+    table_origin: TableOrigin | None
+
+
+def lock_status(status: Status) -> LockStatus | None:
+    """Return this part of a node's status, if the node runs the lock service."""
+    return cast("LockStatus | None", lock_summary(status))
+
+
+# -- rows of locks, waits and lockspaces
 
 
 class Holder(TypedDict):
@@ -74,7 +163,7 @@ class Blocker(Party):
 
 
 class RecipeWait(TypedDict):
-    """The semaphore or election in which a request waits; see ``vsync.types.status.recipes``."""
+    """The semaphore or election in which a request waits; see ``dlm.types.recipe_names``."""
 
     kind: str
     name: str
@@ -112,13 +201,6 @@ class Explained(Party):
     # Of one that blocks it:
     how: NotRequired[str]
     then: NotRequired[list[Explained]]
-
-
-#: Why a node defers grants.
-WaitReason = TypedDict("WaitReason", {
-    "for": str, "node": int | None, "nodes": list[int], "space": str | None, "since_us": int | None,
-    "until_us": int | None, "text": str, "remedy": str,
-})  # fmt: skip
 
 
 class Waits(TypedDict):
