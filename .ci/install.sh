@@ -51,6 +51,10 @@ install_venv() {
   python3 -c 'import ensurepip, venv' 2> /dev/null || apt_install python3-venv
   python3 -m venv .venv
   .venv/bin/pip install -q 'uv==0.13.*'
+  # Until 0.6.0 the distribution was named vsync. Both own the same commands, so both go, and a step installs ours again.
+  if .venv/bin/uv pip show -q --python .venv vsync; then
+    .venv/bin/uv pip uninstall -q --python .venv vsync vsync-dlm
+  fi
 }
 
 uv_install() {  # a Python, then the arguments of "pip install". With pip itself, the extras take minutes

@@ -4,7 +4,7 @@ import shutil
 
 import pytest
 
-from tests.packages.support import TOOLS, VERSION, build_sdist, download_wheels, run
+from tests.packages.support import STEM, TOOLS, build_sdist, download_wheels, run
 
 
 @pytest.fixture(scope="session")
@@ -17,7 +17,7 @@ def sdist(made_once):
 def source(sdist, tmp_path_factory):
     folder = tmp_path_factory.mktemp("source")
     run("tar", "--no-same-owner", "-xf", sdist, cwd=folder)
-    return folder / f"vsync-{VERSION}"
+    return folder / STEM
 
 
 @pytest.fixture(scope="session")

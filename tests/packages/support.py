@@ -20,6 +20,7 @@ from vsync.testing.ports import free_ports
 
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())
 VERSION = __version__
+STEM = f"vsync_dlm-{VERSION}"  #: the names of the wheel, the sdist and its directory begin with this
 DEBIAN_VERSION = VERSION.replace(".dev", "~dev")  #: only with a tilde does it sort before the release
 PACKAGES = PROJECT["tool"]["hatch"]["build"]["targets"]["wheel"]["packages"]
 CONTAINERFILE = "configs/container/Containerfile"
@@ -62,7 +63,7 @@ def run(*command, **options):
 
 def build_sdist(folder):
     run(sys.executable, "-m", "hatchling", "build", "-t", "sdist", "-d", folder, cwd=ROOT, env=os.environ)
-    return folder / f"vsync-{VERSION}.tar.gz"
+    return folder / f"{STEM}.tar.gz"
 
 
 def download_wheels(folder):

@@ -15,6 +15,7 @@ from tests.packages.support import (
     MANIFEST,
     PACKAGES,
     PLAIN,
+    STEM,
     VERSION,
     attempt,
     files_below,
@@ -38,7 +39,7 @@ def installed(what, venv, offline, over=None):
     for package in PACKAGES:
         assert files_below(next(venv.glob(f"lib/*/site-packages/{package}"))) == files_below(ROOT / package)
     assert files_below(venv / "share/vsync/monitoring") == files_below(ROOT / "configs/monitoring")
-    assert list(venv.glob("lib/*/site-packages/vsync-*/licenses/LICENSE"))
+    assert list(venv.glob(f"lib/*/site-packages/{STEM}.dist-info/licenses/LICENSE"))
     import_every_module(venv / "bin/python")
     return venv / "bin/vsync"
 
@@ -48,7 +49,7 @@ def test_all_packages_have_one_version():
     assert (ROOT / "configs/debian/changelog").read_text().startswith(f"vsync ({DEBIAN_VERSION})")
     pages = ROOT / "docs/packages.md", ROOT / "docs/getting-started.md"
     for path in (*MANIFEST.parent.glob("*.yaml"), COMPOSE_FILE, ROOT / CONTAINERFILE, *pages):
-        named = re.findall(r"vsync([-:_]\d+\.\d+\.\d+(?:[.~]dev\d+)?)", path.read_text())
+        named = re.findall(r"vsync(?:_dlm)?([-:_]\d+\.\d+\.\d+(?:[.~]dev\d+)?)", path.read_text())
         assert named, path
         assert set(named) <= {f"-{VERSION}", f":{VERSION}", f"_{DEBIAN_VERSION}"}, path
 
@@ -60,7 +61,7 @@ def test_the_containerfile_copies_each_package():
 @pytest.fixture(scope="module")
 def wheel(sdist, offline):
     run(*PIP, "wheel", "--no-deps", "--no-cache-dir", "-w", sdist.parent, sdist, env=PLAIN | offline)
-    return sdist.with_name(f"vsync-{VERSION}-py3-none-any.whl")
+    return sdist.with_name(f"{STEM}-py3-none-any.whl")
 
 
 @pytest.mark.timing
@@ -89,7 +90,7 @@ def test_a_git_url_runs_the_demo(source, offline, tool, tmp_path):
     repository = shutil.copytree(source, tmp_path / "repository", ignore=shutil.ignore_patterns("PKG-INFO"))
     for words in ("init -q", "add .", "-c user.name=test -c user.email=test@example.org commit -qm all"):
         run(tool("git"), *words.split(), cwd=repository)
-    program = installed(f"vsync[metrics] @ git+file://localhost{repository}", tmp_path / "venv", offline)
+    program = installed(f"vsync-dlm[metrics] @ git+file://localhost{repository}", tmp_path / "venv", offline)
     shutil.rmtree(repository)
     run(program.with_name("python"), "-c", "import vsync.metrics.server")
     run_demo(program)

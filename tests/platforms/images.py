@@ -10,7 +10,16 @@ from pathlib import Path
 from typing import NamedTuple
 
 from tests.frameworks.pages import ROOT
-from tests.packages.support import CONTAINERFILE, VERSION, attempt, build_sdist, commands_of, download_wheels, run
+from tests.packages.support import (
+    CONTAINERFILE,
+    STEM,
+    VERSION,
+    attempt,
+    build_sdist,
+    commands_of,
+    download_wheels,
+    run,
+)
 from tests.platforms.docker import docker_engine
 from tests.released.cluster import LAST, version_of
 
@@ -64,7 +73,7 @@ def fill_base(root):
 
 
 def build_images(folder):
-    images = Images(folder / "images.tar", folder / f"vsync-{VERSION}", folder / "released")
+    images = Images(folder / "images.tar", folder / STEM, folder / "released")
     images.released.mkdir()
     (folder / "rig").mkdir()
     run("tar", "--no-same-owner", "-xf", build_sdist(folder), cwd=folder)

@@ -14,4 +14,5 @@ def test_the_version_exceeds_that_of_the_last_release() -> None:
 
 
 def test_only_the_last_release_has_a_wheel() -> None:
-    assert list(LAST.parent.rglob("*.whl")) == [LAST / f"vsync-{version_of(LAST)}-py3-none-any.whl"]
+    (wheel,) = LAST.parent.rglob("*.whl")
+    assert (wheel.parent, wheel.name.split("-")[1]) == (LAST, version_of(LAST))

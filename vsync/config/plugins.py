@@ -15,6 +15,7 @@ from vsync.errors import ConfigError
 from vsync.service import Service
 from vsync.types import ClusterConfig
 
+DISTRIBUTION = "vsync-dlm"
 ENTRY_POINT_GROUP = "vsync.services"
 
 
@@ -25,7 +26,7 @@ def service_names() -> list[str]:
 
 def program_modules() -> list[ModuleType]:
     """Return the modules of the programs that come with vsync. Man pages and reports cover all of them."""
-    points = distribution("vsync").entry_points.select(group="console_scripts")
+    points = distribution(DISTRIBUTION).entry_points.select(group="console_scripts")
     return [import_module(point.module) for point in points]
 
 

@@ -15,6 +15,7 @@ from importlib import metadata
 from pathlib import Path
 
 import vsync
+from vsync.config.plugins import DISTRIBUTION
 from vsync.helpers.text import one_line
 
 COMMAND_S = 20
@@ -28,7 +29,7 @@ _KERNEL = (
 def machine() -> str:
     """Versions, load, memory and network counters."""
     lines = [f"vsync {vsync.__version__}", f"Python {sys.version}"]
-    for wanted in metadata.requires("vsync") or ():
+    for wanted in metadata.requires(DISTRIBUTION) or ():
         if "extra" not in wanted:
             name = re.split(r"[^\w.-]", wanted)[0]
             lines.append(f"{name} {metadata.version(name)}")
