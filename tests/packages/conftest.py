@@ -4,7 +4,7 @@ import shutil
 
 import pytest
 
-from tests.packages.support import STEM, TOOLS, build_sdist, download_wheels, run
+from tests.packages.support import PIP, PLAIN, STEM, TOOLS, build_sdist, download_wheels, run
 
 
 @pytest.fixture(scope="session")
@@ -24,6 +24,15 @@ def source(sdist, tmp_path_factory):
 def offline(made_once):
     """Variables with which pip finds what vsync declares, and nothing else. Only this asks the package index."""
     return made_once("wheels", download_wheels)
+
+
+@pytest.fixture(scope="session")
+def wheel(made_once, sdist, offline):
+    def build(folder):
+        run(*PIP, "wheel", "--no-deps", "--no-cache-dir", "-w", folder, sdist, env=PLAIN | offline)
+        return folder / f"{STEM}-py3-none-any.whl"
+
+    return made_once("wheel", build)
 
 
 @pytest.fixture(scope="session")

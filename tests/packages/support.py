@@ -23,6 +23,7 @@ VERSION = __version__
 STEM = f"vsync_dlm-{VERSION}"  #: the names of the wheel, the sdist and its directory begin with this
 DEBIAN_VERSION = VERSION.replace(".dev", "~dev")  #: only with a tilde does it sort before the release
 PACKAGES = PROJECT["tool"]["hatch"]["build"]["targets"]["wheel"]["packages"]
+PIP = (sys.executable, "-m", "pip", "-q")
 CONTAINERFILE = "configs/container/Containerfile"
 MANIFEST = ROOT / "configs/kubernetes/vsync.yaml"
 COMPOSE_FILE = ROOT / "configs/compose/compose.yaml"
@@ -75,6 +76,18 @@ def download_wheels(folder):
     if done.returncode:
         pytest.skip(f"pip cannot get the dependencies: {done.stderr[-300:]}")
     return {"PIP_NO_INDEX": "1", "PIP_FIND_LINKS": str(folder), "PIP_CONFIG_FILE": os.devnull}
+
+
+def check_installation(venv):
+    """Assert that a virtual environment has this release, completely and with nothing of another one."""
+    for program in ("vsync", "vsyncd", "dlm"):
+        assert run(venv / "bin" / program, "--version").split()[-1] == VERSION
+    (library,) = venv.glob("lib/*/site-packages")
+    for package in PACKAGES:
+        assert files_below(library / package) == files_below(ROOT / package)
+    assert files_below(venv / "share/vsync/monitoring") == files_below(ROOT / "configs/monitoring")
+    assert [path.name for path in library.glob("vsync*.dist-info")] == [f"{STEM}.dist-info"]
+    assert (library / f"{STEM}.dist-info/licenses/LICENSE").exists()
 
 
 def commands_of(page, heading):

@@ -14,32 +14,23 @@ from tests.packages.support import (
     DEBIAN_VERSION,
     MANIFEST,
     PACKAGES,
+    PIP,
     PLAIN,
-    STEM,
     VERSION,
     attempt,
-    files_below,
+    check_installation,
     import_every_module,
     run,
     run_demo,
     run_init_and_join,
 )
-from tests.released.cluster import LAST
-
-PIP = (sys.executable, "-m", "pip", "-q")
 
 
-def installed(what, venv, offline, over=None):
-    """Return the program ``vsync`` of a new virtual environment without pip. ``over``: a wheel to upgrade from."""
+def installed(what, venv, offline):
+    """Return the program ``vsync`` of a new virtual environment without pip."""
     run(sys.executable, "-m", "venv", "--without-pip", venv)
-    for each in filter(None, (over, what)):
-        run(*PIP, "--python", venv / "bin/python", "install", "-U", "--no-compile", each, env=PLAIN | offline)
-    for program in ("vsync", "vsyncd", "dlm"):
-        assert run(venv / "bin" / program, "--version").split()[-1] == VERSION
-    for package in PACKAGES:
-        assert files_below(next(venv.glob(f"lib/*/site-packages/{package}"))) == files_below(ROOT / package)
-    assert files_below(venv / "share/vsync/monitoring") == files_below(ROOT / "configs/monitoring")
-    assert list(venv.glob(f"lib/*/site-packages/{STEM}.dist-info/licenses/LICENSE"))
+    run(*PIP, "--python", venv / "bin/python", "install", "--no-compile", what, env=PLAIN | offline)
+    check_installation(venv)
     import_every_module(venv / "bin/python")
     return venv / "bin/vsync"
 
@@ -49,19 +40,13 @@ def test_all_packages_have_one_version():
     assert (ROOT / "configs/debian/changelog").read_text().startswith(f"vsync ({DEBIAN_VERSION})")
     pages = ROOT / "docs/packages.md", ROOT / "docs/getting-started.md"
     for path in (*MANIFEST.parent.glob("*.yaml"), COMPOSE_FILE, ROOT / CONTAINERFILE, *pages):
-        named = re.findall(r"vsync(?:_dlm)?([-:_]\d+\.\d+\.\d+(?:[.~]dev\d+)?)", path.read_text())
+        named = re.findall(r"vsync((?:_dlm)?[-:_]\d+\.\d+\.\d+(?:[.~]dev\d+)?)", path.read_text())
         assert named, path
-        assert set(named) <= {f"-{VERSION}", f":{VERSION}", f"_{DEBIAN_VERSION}"}, path
+        assert set(named) <= {f"_dlm-{VERSION}", f":{VERSION}", f"_{DEBIAN_VERSION}"}, path
 
 
 def test_the_containerfile_copies_each_package():
     assert set(re.findall(r"(?m)^COPY (\w+) \1$", (ROOT / CONTAINERFILE).read_text())) == set(PACKAGES)
-
-
-@pytest.fixture(scope="module")
-def wheel(sdist, offline):
-    run(*PIP, "wheel", "--no-deps", "--no-cache-dir", "-w", sdist.parent, sdist, env=PLAIN | offline)
-    return sdist.with_name(f"{STEM}-py3-none-any.whl")
 
 
 @pytest.mark.timing
@@ -73,14 +58,6 @@ def test_the_wheel_alone_runs_the_demo(wheel, offline, tmp_path):
     run_init_and_join(program)
     run(program, "install", "--root", tmp_path / "root")  # this imports every command
     assert "prometheus_client" in attempt(program, "metrics", "--url", tmp_path / "socket").stderr
-
-
-@pytest.mark.timing
-@pytest.mark.long
-@pytest.mark.live
-def test_pip_upgrades_the_last_release_and_the_demo_runs(wheel, offline, tmp_path):
-    (released,) = LAST.glob("*.whl")
-    run_demo(installed(wheel, tmp_path / "venv", offline, over=released))
 
 
 @pytest.mark.timing

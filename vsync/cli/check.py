@@ -85,7 +85,7 @@ def check(url: str | None, as_json: bool, folder: str | None, max_wait: float | 
 def _examine(
     url: str | None, folder: str | None, max_wait: float | None, timeout: float
 ) -> tuple[str, list[Finding]]:
-    from vsync.setup.diagnosis import LocalHost
+    from vsync.setup.diagnosis import LocalHost, environment_faults
 
     host = LocalHost.find(url, folder)
     answer = probe(host.url, timeout=min(timeout, 1), patience=max(timeout - 1, 0))
@@ -95,7 +95,8 @@ def _examine(
         finding = host.why_not_running(timeout) if answer.trouble.kind in ("not_running", "waiting") else None
         finding = finding or unreachable(answer.trouble, host.site(Site()))
         is_waiting = finding.code == "daemon_waiting"
-        return finding.cause.partition("; ")[0] if is_waiting else "cannot get the daemon's status", [finding]
+        summary = finding.cause.partition("; ")[0] if is_waiting else "cannot get the daemon's status"
+        return summary, [finding, *environment_faults()]
     site = host.site(Site.of(status))
     found = findings(status, site, host.beside_daemon(status, timeout))
     if is_primary(status):
@@ -106,6 +107,7 @@ def _examine(
         _update_tokens(host.url, status, timeout)
     if wait := longest_wait(status, max_wait and max_wait * 1_000_000, site):
         found.append(wait)
+    found += environment_faults()
     return _summary(status, found), found
 
 

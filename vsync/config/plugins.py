@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from importlib import import_module
-from importlib.metadata import distribution, entry_points
+from importlib.metadata import EntryPoint, distribution, distributions, entry_points
 from types import ModuleType
 
 from vsync.errors import ConfigError
@@ -16,7 +16,31 @@ from vsync.service import Service
 from vsync.types import ClusterConfig
 
 DISTRIBUTION = "vsync-dlm"
+#: Its name until 0.6.0. Installers take the two for unrelated, and write the files of one over those of the other.
+PREVIOUS_DISTRIBUTION = "vsync"
 ENTRY_POINT_GROUP = "vsync.services"
+
+
+def is_installed_under_both_names() -> bool:
+    """Return true if one directory has both distributions, so that they own the same files."""
+    directories = [str(each.locate_file("")) for each in distributions(name=DISTRIBUTION)]
+    return any(True for _ in distributions(name=PREVIOUS_DISTRIBUTION, path=directories))
+
+
+def current_entry_points(group: str) -> list[EntryPoint]:
+    """Return the entry points of a group, ordered by name.
+
+    If the previous distribution is still installed, its entry points may name stale modules. Each of them therefore
+    yields to any other entry point with its name.
+    """
+    # The same distribution can be found twice (an editable install beside a source directory).
+    points = {(point.name, point.value): point for point in entry_points(group=group)}
+    names = [name for name, _ in points]
+    return [
+        point
+        for (name, _), point in sorted(points.items())
+        if names.count(name) == 1 or point.dist is None or point.dist.name != PREVIOUS_DISTRIBUTION
+    ]
 
 
 def service_names() -> list[str]:
@@ -37,9 +61,7 @@ def load_services(config: ClusterConfig) -> list[Service]:
     two have the same name or tag; and for mistakes in a service's own section of the configuration.
     """
     services: list[Service] = []
-    # The same distribution can be found twice (an editable install beside a source directory).
-    points = {(p.name, p.value): p for p in entry_points(group=ENTRY_POINT_GROUP)}
-    for _, point in sorted(points.items()):
+    for point in current_entry_points(ENTRY_POINT_GROUP):
         try:
             services.append(point.load()(config))
         except ConfigError:

@@ -18,12 +18,12 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
-from importlib.metadata import entry_points
 from pathlib import Path
 from typing import Any
 
 from vsync.client import client
 from vsync.client.events import ClusterView
+from vsync.config.plugins import current_entry_points
 from vsync.demo.development import DEFAULT_LISTEN, DevelopmentCluster, development_cluster
 from vsync.errors import ConfigError, NotConnected, RequestFailed, VsyncError
 from vsync.helpers.option_types import whole
@@ -167,9 +167,7 @@ def _show(cluster: LocalCluster) -> None:
 
 
 def _acts() -> list[tuple[str, Act]]:
-    # The same distribution can be found twice (an editable install beside a source directory).
-    points = {(point.name, point.value): point for point in entry_points(group=ACTS)}
-    return [(point.name, point.load()) for _, point in sorted(points.items())] or [("members", _members_act)]
+    return [(point.name, point.load()) for point in current_entry_points(ACTS)] or [("members", _members_act)]
 
 
 def _members_act(stage: Stage) -> None:

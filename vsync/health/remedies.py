@@ -302,6 +302,15 @@ def _finish_upgrade(found: Diagnosis, site: Site) -> list[Step]:
     return [prepare, site.daemon("stop", found.node), site.daemon("start", found.node)]
 
 
+@_remedy_of("installed_twice")
+def _install_again(found: Diagnosis, site: Site) -> list[Step]:
+    """An installer does not restore the deleted files of a distribution that it still lists, so both must go."""
+    return [
+        Step("run", "uninstall both", command=found.details["command"] or ""),
+        Step("upgrade", "install this release again from its clone, its wheel or its git URL"),
+    ]
+
+
 @_remedy_of("service_disabled")
 def _enable(found: Diagnosis, site: Site) -> list[Step]:
     unmask = ["systemctl unmask vsyncd"] if found.details.get("how") == "masked" else []

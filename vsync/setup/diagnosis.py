@@ -4,16 +4,20 @@ from __future__ import annotations
 
 import contextlib
 import os
+import shlex
 import subprocess
+import sys
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
 from dataclasses import dataclass, replace
+from importlib.util import find_spec
 from pathlib import Path
 from typing import TypeVar
 
 import vsync
 from vsync.config.file import DEFAULT_SOCKET
+from vsync.config.plugins import DISTRIBUTION, PREVIOUS_DISTRIBUTION, is_installed_under_both_names
 from vsync.errors import VsyncError
 from vsync.health.finding import Diagnosis, Finding, fresh_facts, is_primary, warning
 from vsync.health.remedies import with_remedy
@@ -110,6 +114,20 @@ class LocalHost:
         except (VsyncError, OSError):  # this user may not read the files
             return []
         return [found] if found else []
+
+
+def environment_faults() -> list[Finding]:
+    """Return what is wrong with the Python environment of this command. It needs no daemon."""
+    if not is_installed_under_both_names():
+        return []
+    cause = (
+        f"the distributions {PREVIOUS_DISTRIBUTION} and {DISTRIBUTION} are both installed in {sys.prefix}; "
+        "they own the same files, so uninstalling only one of them breaks the other"
+    )
+    with_pip = sys.executable, "-m", "pip", "uninstall", "-y"
+    with_uv = "uv", "pip", "uninstall", "--python", sys.executable  # its environments have no pip
+    command = shlex.join([*(with_pip if find_spec("pip") else with_uv), PREVIOUS_DISTRIBUTION, DISTRIBUTION])
+    return [with_remedy(warning("versions", "installed_twice", cause, command=command), Site())]
 
 
 def _unit_file_state() -> str:
