@@ -80,6 +80,11 @@ class Package(NamedTuple):
         (wheel,) = release.glob("*.whl")
         pip = [sys.executable, "-m", "pip", "install", "-q", "--disable-pip-version-check", "--no-index"]
         subprocess.run([*pip, "--no-deps", "--target", directory, wheel], check=True, timeout=100)
+        # The release shares the interpreter of the tests, and would load the checkout's entry points if its
+        # distribution has another name. Python reads only the first one with a name, so this one hides them.
+        if not any(directory.glob("vsync_dlm-*.dist-info")):
+            (directory / "vsync_dlm-0.dist-info").mkdir()
+            (directory / "vsync_dlm-0.dist-info/METADATA").write_text("Name: vsync-dlm\nVersion: 0\n")
         return cls(directory / "bin", directory)
 
     @classmethod
