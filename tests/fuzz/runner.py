@@ -25,7 +25,7 @@ from tests.fuzz.target import Target
 GUIDES = (
     "vsync.wire", "vsync.ring", "vsync.quorum", "vsync.services", "vsync.core.commit_entry",
     "vsync.types.node_list", "vsync.core.flight_recorder", "vsync.types.settings", "vsync.helpers.shapes",
-    "vsync.ipc.framing.Decoder.next", "vsync.ipc.framing._decoded", "vsync.ipc.channel",
+    "vsync.ipc.framing.Decoder.next", "vsync.ipc.channel",
     "vsync.ipc.server.Server._frame", "vsync.transport.udp_encryption", "vsync.transport.cluster_key",
     "vsync.transport.redundant.RedundantLinks._link_frame", "vsync.runtime.storage.record_file",
     "vsync.runtime.storage.state_directory", "dlm.protocol.arguments", "dlm.table", "dlm.table.copies", "dlm.node",

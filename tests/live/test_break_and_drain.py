@@ -26,7 +26,7 @@ LONG_S = 60
 #: Its event loop is blocked, so it reads no push before it has looked at its locks.
 STOPPING = """
 import asyncio, dlm, os, signal, sys, vsync.ipc.socket_channel
-vsync.ipc.socket_channel.POSSIBLE &= sys.argv[2] == "marks"
+vsync.ipc.handshake.POSSIBLE &= sys.argv[2] == "marks"
 async def main():
     async with dlm.AsyncClient(sys.argv[1]) as locks:
         held, other = await locks.acquire("stopped"), await locks.acquire("other")

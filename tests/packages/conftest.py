@@ -4,7 +4,7 @@ import shutil
 
 import pytest
 
-from tests.packages.support import TOOLS, VERSION, build_sdist, download_wheels, run
+from tests.packages.support import PIP, PLAIN, STEM, TOOLS, build_sdist, download_wheels, run
 
 
 @pytest.fixture(scope="session")
@@ -17,13 +17,22 @@ def sdist(made_once):
 def source(sdist, tmp_path_factory):
     folder = tmp_path_factory.mktemp("source")
     run("tar", "--no-same-owner", "-xf", sdist, cwd=folder)
-    return folder / f"vsync-{VERSION}"
+    return folder / STEM
 
 
 @pytest.fixture(scope="session")
 def offline(made_once):
     """Variables with which pip finds what vsync declares, and nothing else. Only this asks the package index."""
     return made_once("wheels", download_wheels)
+
+
+@pytest.fixture(scope="session")
+def wheel(made_once, sdist, offline):
+    def build(folder):
+        run(*PIP, "wheel", "--no-deps", "--no-cache-dir", "-w", folder, sdist, env=PLAIN | offline)
+        return folder / f"{STEM}-py3-none-any.whl"
+
+    return made_once("wheel", build)
 
 
 @pytest.fixture(scope="session")

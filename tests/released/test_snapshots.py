@@ -67,12 +67,12 @@ def test_a_file_with_a_version_queued_writes_and_a_tail_is_imported_whole(node):
 JUDGE = """
 import sys, msgpack
 from types import SimpleNamespace as Fields
-from vsync.replicas.copy import Copy, Machine
-from vsync.replicas.recovery import Recovery
-from vsync.replicas.snapshot.file import Condition, Contents
-from vsync.replicas.snapshot.origin import Origin
-from vsync.replicas.snapshot.position import Position
-from vsync.replicas.versions import Versions
+from vsync.replication.copy import Copy, Machine
+from vsync.replication.recovery import Recovery
+from vsync.replication.snapshot.file import Condition, Contents
+from vsync.replication.snapshot.origin import Origin
+from vsync.replication.snapshot.position import Position
+from vsync.replication.versions import Versions
 def judge(fields, record):
     link = Fields(name=b"me", round="", peers=Fields(others=list))
     copy, position = Copy(link, Machine(id, bytes, id), Versions(link, 0), id), Position(*fields)

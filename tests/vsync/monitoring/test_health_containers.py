@@ -19,17 +19,17 @@ real = os.path.isdir
 os.path.isdir = lambda path: sys.argv[2] == "True" if path == "/run/systemd/system" else real(path)
 from dlm.client.session.refusals import SILENT
 from vsync.client.probe import probe
-from vsync.client import process_state
+from vsync.client import probe
 from vsync.ipc.room import NO_DESCRIPTORS
 from vsync.ipc.socket_channel import refusal
 with socket.socket(socket.AF_UNIX) as silent:
     silent.bind(sys.argv[1])
     silent.listen()
     print(SILENT, NO_DESCRIPTORS, refusal(sys.argv[1], TimeoutError()), sep="\\n")
-    process_state.thread_states = lambda pid: set()
+    probe.thread_states = lambda pid: set()
     print(probe(sys.argv[1], timeout=0.01).trouble)
     for state in ("lacks_descriptors", "is_frozen"):
-        setattr(process_state, state, lambda pid: True)
+        setattr(probe, state, lambda pid: True)
         print(probe(sys.argv[1], timeout=0.01).trouble)
 """
 

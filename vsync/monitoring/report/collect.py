@@ -28,7 +28,7 @@ import vsync
 from vsync.client.client import Client, connect
 from vsync.client.probe import probe
 from vsync.config.file import DEFAULT_SOCKET, DaemonConfig, load_daemon
-from vsync.config.plugins import program_modules
+from vsync.config.plugins import DISTRIBUTION, program_modules
 from vsync.config.toml import read_toml
 from vsync.core.flight_recorder import CHECKPOINT, NOTE, Recording
 from vsync.errors import RecordingError
@@ -211,7 +211,7 @@ _KERNEL = (
 def machine() -> str:
     """Versions, load, memory and network counters."""
     lines = [f"vsync {vsync.__version__}", f"Python {sys.version}"]
-    for wanted in metadata.requires("vsync") or ():
+    for wanted in metadata.requires(DISTRIBUTION) or ():
         if "extra" not in wanted:
             name = re.split(r"[^\w.-]", wanted)[0]
             lines.append(f"{name} {metadata.version(name)}")

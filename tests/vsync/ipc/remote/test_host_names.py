@@ -15,11 +15,11 @@ PRELUDE = """
 import asyncio, socket, sys, threading, time
 from tests.vsync.ipc.remote.ports import Port
 from vsync.ipc import aio, socket_channel
-from vsync.ipc.remote import dial, names
-from vsync.cluster.management import calls
-from vsync.cluster.setup import survivors
+from vsync.ipc.remote import dial, host_names
+from vsync.cluster.management import port_calls
+from vsync.cluster.setup import restore
 
-dial.CONNECT_S = calls.CONNECT_S = survivors.ANSWER_S = 1000
+dial.CONNECT_S = port_calls.CONNECT_S = restore.ANSWER_S = 1000
 assert [ip for *_, (ip, *_) in socket.getaddrinfo("node", 1, type=socket.SOCK_STREAM)] == ["::1", "127.0.0.1"]
 port = Port(sys.argv[1])
 number = port.address[1]
@@ -39,8 +39,8 @@ threading.Thread(target=serve, daemon=True).start()
 CALLERS = {
     "threads": 'socket_channel.connect(url).welcome["cluster"] == "test"',
     "asyncio": 'asyncio.run(with_asyncio()) == "test"',
-    "join port": 'calls._open(f"node:{number}", time.monotonic() + 1000, None).getpeername() == port.address',
-    "restore": 'survivors._accepts_connections(f"node:{number}")',
+    "join port": 'port_calls._open(f"node:{number}", time.monotonic() + 1000, None).getpeername() == port.address',
+    "restore": 'restore._accepts_connections(f"node:{number}")',
 }
 
 
@@ -64,7 +64,7 @@ def test_a_silent_address_does_not_hide_a_refusal_and_two_silent_ones_time_out(b
     program = """
 for addresses, timeout in (([("::1", 1), ("127.0.0.1", 1)], 1000), ([("::1", 1), ("::1", 2)], 0.1)):
     try:
-        names.connect_to_any(addresses, timeout)
+        host_names.connect_to_any(addresses, timeout)
     except OSError as error:
         print(type(error).__name__)
 """
