@@ -18,7 +18,6 @@ import os, socket, sys
 real = os.path.isdir
 os.path.isdir = lambda path: sys.argv[2] == "True" if path == "/run/systemd/system" else real(path)
 from dlm.client.session.refusals import SILENT
-from vsync.client.probe import probe
 from vsync.client import probe
 from vsync.ipc.room import NO_DESCRIPTORS
 from vsync.ipc.socket_channel import refusal
@@ -27,10 +26,10 @@ with socket.socket(socket.AF_UNIX) as silent:
     silent.listen()
     print(SILENT, NO_DESCRIPTORS, refusal(sys.argv[1], TimeoutError()), sep="\\n")
     probe.thread_states = lambda pid: set()
-    print(probe(sys.argv[1], timeout=0.01).trouble)
+    print(probe.probe(sys.argv[1], timeout=0.01).trouble)
     for state in ("lacks_descriptors", "is_frozen"):
         setattr(probe, state, lambda pid: True)
-        print(probe(sys.argv[1], timeout=0.01).trouble)
+        print(probe.probe(sys.argv[1], timeout=0.01).trouble)
 """
 
 
