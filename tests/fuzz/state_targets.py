@@ -104,6 +104,7 @@ def valid_requests():
     generation, upload = list(catalog.states["d"].generation), {"upload": b"u"}
     history = {"generation": generation, "reloads": 0, "index": 1, "avoid": b"2", "permissions": 0o666}
     begin = {"pieces": 1, "extra": 0, "version": 1, "since": [0, 0, 0], "resumed": True, "imported": True}
+    begin["continues"] = "1.5:7"
     arguments = {
         "follow": {"writer": b"w", "files": [1], "used": [["fuzz", [1, 1, 1]]], **history},
         "block": {"key": next(key for key in catalog.block_keys() if catalog.has_block("d", key))},
@@ -172,7 +173,7 @@ class StateMessages(Target):
         fields = {
             messages.WRITE: (place, b"w", 1, 2, 0, [b"w"]), messages.VERDICT: (place, 2, 2, [0], "KeyError"),
             messages.CLAIM: (place, 0, b"v", b"u", (2, 1), access), messages.PIECE: (b"u", 1, b"d"),
-            messages.SEAL: (b"u", 1, 2), messages.BEGIN: (b"u", 1, 0, 0, place, True, True),
+            messages.SEAL: (b"u", 1, 2), messages.BEGIN: (b"u", 1, 0, 0, place, True, True, "1.5:7"),
             messages.RESUME: (place, place), messages.DISCARD: (b"2",), messages.DELETE: (place, place, True),
             messages.ACCEPT: (core.states.log.catalog.whole_since,), messages.MARKS: ([("d", place)], True),
         }  # fmt: skip

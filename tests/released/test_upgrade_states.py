@@ -116,6 +116,31 @@ def test_the_steps_of_the_upgrade_import_the_newest_file_once(fresh, old, today,
     assert content(fresh, "b", "s", "newer") == {}
 
 
+def test_a_proven_import_keeps_the_generation_until_a_resume(fresh, old, today, former):
+    """A program may take another generation for a loss of writes."""
+    start(fresh, old)
+    former("at('a', 's', 'file').set('x', 1, timeout=T)")
+    generation = former("at('a', 's').generation")
+    former("close()")
+    roll(fresh, today)
+    for file in ("file", None):
+        with opened(fresh, "a", "s", file) as state:
+            assert (state.copy(timeout=WAIT_S), state.generation) == ({"x": 1}, generation)
+        fresh.crash()
+        start(fresh, today)
+    assert [row["generation"] for row in states(fresh, today, "ls")["states"]] == [generation]
+
+    roll(fresh, old)  # a use by the last release makes the stored state doubtful
+    former("at('a', 's', 'other').set('x', 2, timeout=T), close()")
+    roll(fresh, today)
+    with opened(fresh, "a", "s") as state:
+        with pytest.raises(vsync.StateLost):
+            state.copy(timeout=WAIT_S)
+        state.resume(timeout=WAIT_S)
+        assert state.copy(timeout=WAIT_S) == {"x": 1}
+        assert state.generation not in ("", generation)
+
+
 def test_an_old_program_keeps_its_state_while_new_calls_wait_and_name_the_obstacle(fresh, old, today, former):
     start(fresh, old)
     former("at('a', 's', 'file').set('', 0, timeout=T), at('a', 'marked').set('', 0, timeout=T)")

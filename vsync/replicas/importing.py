@@ -37,6 +37,7 @@ class Imported(NamedTuple):
     state: bytes
     queued: Sequence[bytes]  #: the writes that its program had not applied yet
     version: int
+    generation: str
 
     @classmethod
     def of(cls, path: str, file: Snapshot, tail: int | None = None) -> Imported:
@@ -44,7 +45,8 @@ class Imported(NamedTuple):
         assert file.position is not None
         batches = [Batch(*batch) for batch in (*file.position.unsettled[3], *file.position.tail[:tail])]
         version = max([file.position.version, *(batch.version for batch in batches)])
-        return cls(path, file.rank, file.state, [write for batch in batches for write in batch.writes], version)
+        queued = [write for batch in batches for write in batch.writes]
+        return cls(path, file.rank, file.state, queued, version, file.position.generation)
 
 
 def order_of(rank: Rank, cluster: str) -> tuple[Any, ...]:

@@ -28,7 +28,7 @@ from vsync.replicas.link import CONTENDED, NOWHERE, Answer, Asker, Link, Machine
 from vsync.replicas.own_calls import Call, Outbox
 from vsync.replicas.upload import Contents, Upload
 from vsync.types.status.replicas import LOSSES
-from vsync.types.views import RingId, is_member_data
+from vsync.types.views import is_member_data
 
 SAVE_AGAIN_S = 10.0  #: after a checkpoint has failed, unless a write needs one
 
@@ -229,8 +229,7 @@ class Member:
         self.feed.start(answer)
 
     def _on_load(self, plan: Answer, base: int) -> None:
-        seq, rep, position = plan["generation"]
-        self.generation = f"{RingId(seq, rep)}:{position}"
+        self.generation = plan["generation_text"]
         self.outbox.on_load(plan, base)
 
     # -- how a state begins
@@ -252,6 +251,8 @@ class Member:
                 self.link.notices.append((logging.INFO, f"importing {name!r} from {file.path!r}"))
                 contents, version = partial(Contents, file.state, file.queued), file.version
             first = {"version": version, "since": answer["since"], "resumed": resumes, "imported": file is not None}
+            if file is not None and not resumes:  # it is proven to have all writes, so nothing has been lost
+                first["continues"] = file.generation
             self.upload = Upload(
                 self.link, self.applier, self._new_name(), _history_of(answer), contents, first, self._permissions
             )

@@ -58,7 +58,7 @@ STATES = {
     "abandon": Arguments("group upload"),
     "piece": Arguments("group upload number data", "first"),
     "seal": Arguments("group upload pieces base"),
-    "begin": Arguments("group upload pieces extra version since", "resumed imported"),
+    "begin": Arguments("group upload pieces extra version since continues", "resumed imported"),
     "ls": Arguments("after"),
     "accept_loss": Arguments(),
 }

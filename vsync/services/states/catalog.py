@@ -237,7 +237,7 @@ class Catalog:
 
     def _begin(
         self, name: str, upload: bytes, pieces: int, extra: int, version: int, since: Place, is_resumed: bool,
-        is_import: bool,
+        is_import: bool, continues: str,
     ) -> Change:  # fmt: skip
         """The upload becomes the first checkpoint of a new generation, in place of anything that the name had."""
         former = self._uploading(name, upload, pieces)
@@ -245,7 +245,7 @@ class Catalog:
             raise _lost_upload()
         size = former.uploaded
         state = self.states[name] = State(former.access, self._here, is_resumed=is_resumed, version=version)
-        state.checkpoints = (Checkpoint(upload, 0, 0, size, extra),)
+        state.checkpoints, state.continues = (Checkpoint(upload, 0, 0, size, extra),), continues
         state.limit = max(former.limit, 2 * size if is_import else 0)
         if pieces:
             state.blocks[upload] = former.blocks.pop(upload)
@@ -283,7 +283,7 @@ class Catalog:
         return Change({}, reset=[name])
 
     def _renew(self, name: str, state: State) -> None:
-        state.generation, state.is_resumed, state.doubt = self._here, True, ""
+        state.generation, state.is_resumed, state.doubt, state.continues = self._here, True, "", ""
         self._end_upload(name, state)
 
     def _discard(self, name: str, upload: bytes) -> Change:

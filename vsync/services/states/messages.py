@@ -33,7 +33,7 @@ _FIELDS = {
     CLAIM: (PLACE, COUNT, bytes, bytes, PAIR, ACCESS),
     PIECE: (bytes, COUNT, bytes),
     SEAL: (bytes, COUNT, COUNT),
-    BEGIN: (bytes, COUNT, COUNT, COUNT, PLACE, bool, bool),
+    BEGIN: (bytes, COUNT, COUNT, COUNT, PLACE, bool, bool, str),
     RESUME: (PLACE, PLACE),
     DISCARD: (bytes,),
     DELETE: (PLACE, PLACE, bool),

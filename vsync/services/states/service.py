@@ -255,7 +255,11 @@ class StateService(Service):
             index = args.get("index") if history == (state.generation, state.reloads) else None
             found |= plan(state, index, args.get("avoid") or b"", args["writer"])
             found |= {"generation": state.generation, "reloads": state.reloads, "index": state.index}
-            found |= {"version": state.version, "is_resumed": state.is_resumed}
+            found |= {
+                "version": state.version,
+                "is_resumed": state.is_resumed,
+                "generation_text": generation_text(state),
+            }
             credit = 0 if found["last"] else CREDIT_BYTES
             follower = Follower(args["writer"], state.generation, state.reloads, since, state.index, credit)
         self.log.when_confirmed(partial(self._begin_to_follow, request, follower, found))
@@ -365,7 +369,8 @@ class StateService(Service):
     def _request_begin(self, request: Request, args: Args) -> None:
         since = min(self._followers.of(request).since, tuple(args["since"]))
         fields = args["upload"], args["pieces"], args["extra"], args["version"], since
-        self._send(request, messages.BEGIN, *fields, bool(args.get("resumed")), bool(args.get("imported")))
+        origin = bool(args.get("resumed")), bool(args.get("imported")), args.get("continues") or ""
+        self._send(request, messages.BEGIN, *fields, *origin)
 
     # -- decisions of people
 
@@ -474,7 +479,10 @@ _ARGUMENTS: Mapping[str, Mapping[str, Any]] = {
     "abandon": {"upload": _is_id},
     "piece": {"upload": _is_id, "number": COUNT, "data": _is_piece},
     "seal": {"upload": _is_id, "pieces": COUNT, "base": COUNT},
-    "begin": {"upload": _is_id, "pieces": COUNT, "extra": COUNT, "version": _VERSION, "since": PLACE},
+    "begin": {
+        "upload": _is_id, "pieces": COUNT, "extra": COUNT, "version": _VERSION, "since": PLACE,
+        "continues": either(None, lambda text: type(text) is str and len(text) <= 64),
+    },
     "resume": {},
     "delete": {"generation": either(None, PLACE)},
     "discard": {},
@@ -523,9 +531,9 @@ def plan(state: State, index: int | None, avoid: bytes, writer: bytes) -> dict[s
     return found | {"blocks": keys[:BLOCKS_AT_ONCE], "tail": tail, "last": not is_all}
 
 
-def generation_text(generation: Place) -> str:
-    """Return a generation as programs show it."""
-    return f"{RingId(*generation[:2])}:{generation[2]}"
+def generation_text(state: State) -> str:
+    """Return the generation as programs show it."""
+    return state.continues or f"{RingId(*state.generation[:2])}:{state.generation[2]}"
 
 
 def listed(name: str, state: State | None, lost: str, limit: int) -> StateRow:
@@ -537,7 +545,7 @@ def listed(name: str, state: State | None, lost: str, limit: int) -> StateRow:
         "owner": None if state is None else state.access.uid,
         "group": None if state is None else state.access.gid,
         "permissions": None if state is None else state.access.permissions,
-        "generation": generation_text(state.generation) if state is not None and state.exists else "",
+        "generation": generation_text(state) if state is not None and state.exists else "",
         "version": 0 if state is None else state.version,
         "size": 0 if state is None else state.size,
         "log_size": 0 if state is None else state.unsaved,

@@ -61,6 +61,8 @@ class State:
     uploader: tuple[int, int] = (0, 0)  #: its node and session
     upload_logged: int = 0
     tail: bytes = b""
+    #: The generation of 0.6.0 that an import has continued with all its writes. Programs go on seeing that one.
+    continues: str = ""
     #: By owner: the keys, each with the index of its last entry or the number of the piece. Each is a row itself.
     blocks: dict[bytes, list[tuple[int, bytes]]] = field(default_factory=dict)
 
@@ -108,5 +110,5 @@ def _are_writers(value: Any) -> bool:
 _stored_fields = attrgetter(*(each.name for each in fields(State) if each.name != "blocks"))
 _SHAPE = (
     ACCESS, PLACE, COUNT, bool, str, COUNT, COUNT, COUNT, COUNT, COUNT, COUNT, _are_writers, COUNT,
-    [(bytes, COUNT, COUNT, COUNT, COUNT)], bytes, PAIR, COUNT, bytes,
+    [(bytes, COUNT, COUNT, COUNT, COUNT)], bytes, PAIR, COUNT, bytes, str,
 )  # fmt: skip
