@@ -28,7 +28,7 @@ GUIDES = (
     "vsync.ipc.framing.Decoder.next", "vsync.ipc.channel",
     "vsync.ipc.server.Server._frame", "vsync.transport.udp_encryption", "vsync.transport.cluster_key",
     "vsync.transport.redundant.RedundantLinks._link_frame", "vsync.runtime.storage.record_file",
-    "vsync.runtime.storage.state_directory", "dlm.protocol.arguments", "dlm.table", "dlm.table.copies", "dlm.node",
+    "vsync.runtime.storage.state_directory", "dlm.protocol.arguments", "dlm.table", "dlm.node",
     "vsync.store", "vsync.config", "vsync.types.timing", "vsync.transport.config", "vsync.transport.bundles",
     "vsync.transport.cluster_key.decode_notice", "vsync.transport.udp.UdpTransport._take",
     "vsync.transport.udp_pieces", "vsync.ipc.handshake.welcomed", "vsync.ipc.lease_page", "vsync.client.events",

@@ -50,7 +50,7 @@ def test_a_lock_in_a_lockspace_that_was_made_again_excludes_others(monkeypatch, 
 
 def test_only_the_table_reads_its_entries_without_deferred_changes():
     root = Path(dlm.__file__).parent
-    files = [*root.glob("node/**/*.py"), *root.glob("replication/*.py")]
+    files = [*root.glob("node/**/*.py"), *root.glob("table/copies/*.py")]
     raw = re.compile(r"(?<!len\()(?<!len\(self\.)(?<!len\(node\.)(?<! in self\._replica\.)(?<!dlm\.)table\.names\b")
     assert [file.name for file in files if raw.search(file.read_text())] == []
 

@@ -304,7 +304,7 @@ def _finish_upgrade(found: Diagnosis, site: Site) -> list[Step]:
 def _install_again(found: Diagnosis, site: Site) -> list[Step]:
     """An installer does not restore the deleted files of a distribution that it still lists, so both must go."""
     return [
-        Step("run", "uninstall both", command=found.details["command"] or ""),
+        Step("run", "uninstall both", command=found.details.get("command") or ""),
         Step("upgrade", "install this release again from its clone, its wheel or its git URL"),
     ]
 

@@ -26,7 +26,7 @@ from tests.lab.locks.swarm.plan import draw_outages, draw_plan, draw_short_memor
 from tests.lab.locks.swarm.run import run_plan
 from tests.lab.ring.tools.spread import add_seed_options, spread
 
-PACKAGES = ("table", "replication", "node")
+PACKAGES = ("table", "node")
 GOAL = 0.95
 
 Place = tuple[str, int]  #: a file and a line

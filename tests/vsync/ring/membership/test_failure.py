@@ -17,4 +17,4 @@ def test_only_one_module_changes_the_set_of_failed_members():
 
 
 def test_only_one_module_asks_the_rules_that_keep_a_node_out():
-    assert files_with(r"(probation|survey)\.keeps_out\(|backoff\.backing_off\(") == {"admission.py"}
+    assert files_with(r"(probation|survey)\.keeps_out\(|\bbacking_off\(") == {"admission.py"}
