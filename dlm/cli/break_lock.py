@@ -49,7 +49,7 @@ def break_lock(url: str | None, name: str, space_name: str, fence: int | None, a
     "dlm history" record who broke the lock. The exit code is 1 if no lock was broken.
     """
     with closing(dlm.connect(url, space=space_name, create=False, name="dlm")) as locks:
-        nodes = node_names(locks.session.channel)
+        nodes = node_names(locks._latest_session.channel)
         found = with_fence(run(everything_named(locks, name_bytes(name), False)), fence)
         parked = [one for _, one in found[0].holders if one.parked] if len(found) == 1 else []
         for one in parked:
@@ -72,7 +72,7 @@ def break_lock(url: str | None, name: str, space_name: str, fence: int | None, a
     elif broken:
         kinds = {one.fence: f"the {each.kind} " for each in found if each.kind != LOCK for _, one in each.holders}
         for one in broken:
-            say(f"took {kinds.get(one.fence, '')}{name!r} from {one.who_with(nodes)}, fence {one.fence}")
+            say(f"took {kinds.get(one.fence, '')}{name!r} from {one._who_with(nodes)}, fence {one.fence}")
     elif parked:
         say(f"dlm: nothing was broken: the parked lock on {name!r} has expired or was released", err=True)
     elif not ended:
@@ -96,5 +96,5 @@ def _choices(found: list[Named], name: str, space: str, nodes: Mapping[int, str]
     """Yield a line for each holder, and the command that breaks only its lock."""
     for each in found:
         for lock, holder in each.holders:
-            yield f"  {holder.who_with(nodes)} {role(each.kind, lock, holder)}. To take that away, run:"
+            yield f"  {holder._who_with(nodes)} {role(each.kind, lock, holder)}. To take that away, run:"
             yield f"    {break_command(name, holder.fence, space)}"

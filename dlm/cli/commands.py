@@ -141,14 +141,18 @@ def _print_name(
     own: by_name.Named | None,
     recipes: list[by_name.Named],
 ) -> None:
-    nodes, ages, suspended = node_names(locks.session.channel), HoldAges(locks), suspended_locks(locks, name)
+    nodes, ages, suspended = (
+        node_names(locks._latest_session.channel),
+        HoldAges(locks),
+        suspended_locks(locks, name),
+    )
     is_internal = own is not None and own.kind != JOB
     has_barrier = not info and len(name_bytes(name)) <= MAX_RECIPE_NAME and locks.show(f"{name}/barrier")
     if why is None and own and not is_internal:
         recipes = [own, *recipes]
     elif why is not None and (is_internal or (recipes and not info)):
         recipes = [each for each in (own, *recipes) if each]
-        for line in (line for each in why.withheld for line in each.lines()):
+        for line in (line for each in why.withheld for line in each._lines()):
             say(line)
     elif why is not None and (why.known or why.withheld):
         for line in why.lines(nodes):

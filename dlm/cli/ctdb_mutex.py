@@ -69,7 +69,7 @@ def ctdb_mutex(url: str | None, name: str, space: str) -> int:
             # CTDB waits for the answer, so a try does not wait for a daemon that restarts. The lock is kept only
             # across a planned restart: that spares an election, and a dead leader's lock is free after one lease.
             locks = stack.enter_context(contextlib.closing(dlm.Client(url, space=space, name="ctdb", patience=0)))
-            locks.connection.confirms_breaks = False  # this process ends before the next holder begins
+            locks._connection.confirms_breaks = False  # this process ends before the next holder begins
             held = locks.acquire(os.fsencode(name), timeout=0)
             held._end_at_suspension()
         except dlm.LockTimeout as error:
@@ -79,7 +79,7 @@ def ctdb_mutex(url: str | None, name: str, space: str) -> int:
             return _refuse(CONTENTION, str(error))
         except (dlm.DLMError, ValueError) as error:
             return _refuse(ERROR, str(error))
-        if locks.session.channel.remote:  # only a local lock is free as soon as its process has ended
+        if locks._latest_session.channel.remote:  # only a local lock is free as soon as its process has ended
             signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
         _hold(held, name, parent)
     return 0

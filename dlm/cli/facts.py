@@ -66,6 +66,6 @@ def accept_loss(url: str | None) -> int:
     The exit code is 0 also if there was nothing to accept.
     """
     with closing(dlm.connect(url, name="dlm")) as locks:
-        had_loss = run(locks.attempt(pins.accept_loss))
+        had_loss = run(locks._attempt(pins.accept_loss))
     say("the loss is accepted; jobs and counters work again" if had_loss else "there is no loss to accept")
     return 0

@@ -41,7 +41,7 @@ def failures(url: str | None, as_json: bool) -> None:
     """
     with closing(dlm.connect(url)) as locks:
         found = locks.failures()
-        nodes = {} if as_json else node_names(locks.session.channel)
+        nodes = {} if as_json else node_names(locks._latest_session.channel)
     if as_json:
         print_json(failures=[one.to_json() for one in found])
     else:
@@ -60,7 +60,7 @@ def recovered(url: str | None, space: str, node: str) -> None:
     # An id is not looked up: the failed node may have been taken out of the cluster since.
     node_id = for_click(whole(1, MAX_NODE, "the id of a node"), "id")(node) if node.isdecimal() else 0
     with closing(dlm.connect(url, space=space, create=False)) as locks:
-        locks.recovered(node_id or find_node(locks.session.channel, node)[0])
+        locks.recovered(node_id or find_node(locks._latest_session.channel, node)[0])
 
 
 @click.command("fences")

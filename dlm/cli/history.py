@@ -65,13 +65,13 @@ def history(
     released if only the session ended. --json always uses these two words.
     """
     with closing(dlm.connect(url, space=space_name, create=False)) as locks:
-        nodes = {} if as_json else node_names(locks.session.channel)
+        nodes = {} if as_json else node_names(locks._latest_session.channel)
         key = name_bytes(name)
         if position is not None:
             return _held_at(locks, key, position, as_json, nodes)
         answer = _events(locks, key, limit)
         recipes = {kind: rows for kind, parts in _recipes(locks, key) if (rows := _merged(parts)[-(limit or 0) :])}
-    found = dlm.NameHistory.from_answer(answer)
+    found = dlm.NameHistory._from_answer(answer)
     if as_json:
         others = [
             {"kind": kind, "name": name_text(key), "events": [event.to_json() for event, _ in rows]}
@@ -122,7 +122,7 @@ def _worded(answer: Answer) -> list[Worded]:
     words = (
         "suspended" if row.get("suspended") else WORDS.get(row["what"], row["what"]) for row in answer["events"]
     )
-    return list(zip(dlm.NameHistory.from_answer(answer), words, strict=True))
+    return list(zip(dlm.NameHistory._from_answer(answer), words, strict=True))
 
 
 def _merged(parts: Mapping[bytes, Answer]) -> list[Worded]:
@@ -200,4 +200,4 @@ def cells(event: dlm.LockEvent, what: str, nodes: Mapping[int, str]) -> tuple[ob
     )
     when = f"{event.position}{'+' if event.own else ''}", f"{event.ago_s:.3f}s"
     who = nodes.get(event.node, event.node), event.pid, event.program or None
-    return *when, what, *who, mode, event.fence, event.remark_with(nodes)
+    return *when, what, *who, mode, event.fence, event._remark_with(nodes)

@@ -61,17 +61,17 @@ def ls(
         context.call_on_close(gc.enable)
     everywhere = waiting and context.get_parameter_source("space_name") is ParameterSource.DEFAULT
     with closing(dlm.connect(url, space=space_name, create=False)) as locks:
-        node_id = 0 if node is None else find_node(locks.session.channel, node)[0]
+        node_id = 0 if node is None else find_node(locks._latest_session.channel, node)[0]
         whose = {"node": node_id, "pid": pid or 0} if node_id or pid else {}
         if waiting:
             args = {"prefix": name_bytes(prefix), "limit": limit or MAX_COUNT, "fresh": fresh, **whose}
             answer = blocking(inspection.waits)(locks, {**args, "space": None if everywhere else space_name})
-            reasons = list(map(dlm.Withheld.from_row, answer["withheld"]))
+            reasons = list(map(dlm.Withheld._from_row, answer["withheld"]))
         else:
             names = blocking(inspection.find)(locks, prefix, limit and limit + 1, fresh, whose)
             reasons = locks.waiting()
             table = [] if as_json else list(folded(locks, names[:limit], bool(whose or limit), fresh))
-        nodes = {} if as_json else node_names(locks.session.channel)
+        nodes = {} if as_json else node_names(locks._latest_session.channel)
     if as_json:
         found = _waits_json(answer) if waiting else {"locks": [info.to_json() for info in names[:limit]]}
         print_json(**found, waiting=[each.to_json() for each in reasons])
@@ -81,7 +81,7 @@ def ls(
             print_table(WAIT_COLUMNS, rows, spare=("ASKED", "PROGRAM"))
         else:
             print_locks(table, nodes)
-        for line in (line for each in reasons for line in each.lines()):
+        for line in (line for each in reasons for line in each._lines()):
             say(line)
     if waiting:
         _say_what_is_missing(answer)

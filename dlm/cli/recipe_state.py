@@ -51,8 +51,8 @@ def lines(recipe: Named, nodes: Mapping[int, str], ages: HoldAges) -> Iterator[s
     yield f"{title(recipe.kind, recipe.name)}:"
     yield from (f"  {label}: {text or '-'}" for label, text in _stored(recipe).items())
     for lock, holder in recipe.holders:
-        yield f"  {holder.who_with(nodes)} {role(recipe.kind, lock, holder)}, for {ages.of(lock, holder)}"
-    yield from (f"  {waiter.who_with(nodes)} {_WAITS[recipe.kind]}" for waiter in recipe.waiters)
+        yield f"  {holder._who_with(nodes)} {role(recipe.kind, lock, holder)}, for {ages.of(lock, holder)}"
+    yield from (f"  {waiter._who_with(nodes)} {_WAITS[recipe.kind]}" for waiter in recipe.waiters)
 
 
 def to_json(recipe: Named) -> dict[str, Any]:

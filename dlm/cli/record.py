@@ -149,7 +149,7 @@ def replay(file: Path, until: int | None, name: str | None, space_name: str, sta
         _print_state(run, space_name)
     else:
         began = run.head["now"]
-        found = [LockEvent.from_row({**plain(event), "at_us": began}, event.at) for event in events]
+        found = [LockEvent._from_row({**plain(event), "at_us": began}, event.at) for event in events]
         columns = ("RESOURCE", *("TIME" if title == "AGO" else title for title in EVENT_COLUMNS))
         table = [(name_text(event.name), *cells(event, event.what, NO_NAMES)) for event in found]
         print_table(columns, table, spare=("FENCE", "PROGRAM", "TIME"), wrap=("REMARK",))
@@ -166,5 +166,5 @@ def replay(file: Path, until: int | None, name: str | None, space_name: str, sta
 
 def _print_state(run: Replay, space: str) -> None:
     keys = run.table.keys.page(key_of(space, b""), b"", len(run.table.names))
-    found = [dlm.LockInfo.from_row(row) for key in keys if (row := local_row(run.table, key))]
+    found = [dlm.LockInfo._from_row(row) for key in keys if (row := local_row(run.table, key))]
     print_recorded_locks(found)

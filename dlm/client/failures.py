@@ -18,12 +18,12 @@ async def failures(self: LockClient[Any]) -> list[FailureInfo]:
 
     The list covers all lockspaces and reflects what this client's node knows. See :doc:`/docs/failures`.
     """
-    return [FailureInfo.from_row(row) for row in await self.call("failures", {})]
+    return [FailureInfo._from_row(row) for row in await self._call("failures", {})]
 
 
 async def recoveries(self: LockClient[Any]) -> list[Recovery]:
     """Return the node failures in this client's lockspace that await recovery by an application, oldest first."""
-    return [Recovery.from_row(row) for row in await self.call("recoveries", {})]
+    return [Recovery._from_row(row) for row in await self._call("recoveries", {})]
 
 
 async def next_recovery(self: LockClient[Any], timeout: Timeout = None) -> Recovery | None:
@@ -49,12 +49,12 @@ async def next_recovery(self: LockClient[Any], timeout: Timeout = None) -> Recov
         pushed = session.recoveries[session.space]
         while await session.driver.wait(lambda: pushed or session.closed, deadline.rest(), session.changed):
             with contextlib.suppress(IndexError):  # another thread was first
-                return Recovery.from_row(pushed.pop(0))
+                return Recovery._from_row(pushed.pop(0))
             session.check_open()
         return None
 
     try:
-        return await self.attempt(watch, deadline=deadline, waits=True)
+        return await self._attempt(watch, deadline=deadline, waits=True)
     except LockTimeout as late:  # the lockspace could not be opened in time
         if late.reason == "no_daemon":
             raise
@@ -82,7 +82,7 @@ async def recovered(self: LockClient[Any], what: Recovery | int) -> None:
         args = {"space": what.space, "node": what.node, "position": what.position}
     else:
         args = {"node": what}
-    await self.call("recovered", args, repeat=False)
+    await self._call("recovered", args, repeat=False)
 
 
 async def purge(self: LockClient[Any], node: int | None = None, pid: int = 0) -> int | None:
@@ -113,6 +113,6 @@ async def purge(self: LockClient[Any], node: int | None = None, pid: int = 0) ->
             raise InvalidRequest("a remote client cannot purge by its own process id; close the client instead")
 
     if pid == os.getpid():
-        await self.attempt(check)
-    purged: int | None = (await self.call("purge", {"pid": pid, **where}, repeat=False))["purged"]
+        await self._attempt(check)
+    purged: int | None = (await self._call("purge", {"pid": pid, **where}, repeat=False))["purged"]
     return purged

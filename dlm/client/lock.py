@@ -51,7 +51,7 @@ class Lock(NamedLock[Held], BlockingLock[Held]):
 class LockAllBase(LockObject[G]):
     """Several names with their modes, which are locked at one moment or not at all."""
 
-    handle_class: type[G]
+    _handle_class: type[G]
 
     def __init__(self, client: LockClient[Any], names: dict[bytes, Mode], *how: Any) -> None:
         """``how``: the further arguments of ``LockObject``."""
@@ -63,7 +63,7 @@ class LockAllBase(LockObject[G]):
         on_lost = self._client._fitted(self._on_lost, "on_lost(held, reason)")
 
         async def request(session: Session) -> G:
-            held = self.handle_class(session, self._client.handle_class, self.names)
+            held = self._handle_class(session, self._client._handle_class, self.names)
             for part in held:
                 part._choose_keep(self._keep)
                 part._limit_hold(self._max_hold)
@@ -73,7 +73,7 @@ class LockAllBase(LockObject[G]):
             return held
 
         name = text_of(self.names)
-        flow = self._client.attempt(request, claims, deadline, name, no_quorum=self._no_quorum)
+        flow = self._client._attempt(request, claims, deadline, name, no_quorum=self._no_quorum)
         return await self._client._timed("multi-lock", name, flow)
 
     async def _locked(self) -> bool:
@@ -90,4 +90,4 @@ class LockAll(LockAllBase[HeldAll], BlockingLock[HeldAll]):
     Use it in a ``with`` statement, or call ``acquire()`` and ``release()``. Its handle is a :class:`~dlm.HeldAll`.
     """
 
-    handle_class = HeldAll
+    _handle_class = HeldAll

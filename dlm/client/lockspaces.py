@@ -34,7 +34,7 @@ async def space(self: C, name: str, *, create: bool = True, no_quorum: WhenNoQuo
         ~dlm.NotConnected: The lockspace is new, and most disks have not stored it within five seconds.
     """
     view = copy.copy(self)
-    view._session = await self.attempt(
+    view._session = await self._attempt(
         lambda session: session.open_space(name, create, no_quorum), waits=no_quorum == "wait"
     )
     view._space, view._create, view._root = name, create, False
@@ -83,7 +83,7 @@ async def create_space(
     """
     args = {"permissions": permissions, "value_limit": value_limit, "exclusive": bool(exclusive)}
     args |= _options(answer, lock_delay, fencing, recovery)
-    return SpaceInfo.from_row(await _change(self, "space_create", {"space": name, **args}))
+    return SpaceInfo._from_row(await _change(self, "space_create", {"space": name, **args}))
 
 
 async def set_space(
@@ -115,7 +115,7 @@ async def set_space(
         ~dlm.NoQuorum: The node is not in the primary view.
     """
     args = _options(answer, lock_delay, fencing, recovery)
-    return SpaceInfo.from_row(await _change(self, "space_set", {"space": name, **args}))
+    return SpaceInfo._from_row(await _change(self, "space_set", {"space": name, **args}))
 
 
 async def release_space(self: LockClient[Any], name: str, force: int = 0) -> None:
@@ -142,19 +142,19 @@ async def release_space(self: LockClient[Any], name: str, force: int = 0) -> Non
         await _change(self, "space_release", {"space": name, "force": force})
     except SpaceBusy:
         # Other nodes take back the idle locks of shared names when somebody looks at them.
-        if force or await self.call("ls", {"space": name, "limit": 1}):
+        if force or await self._call("ls", {"space": name, "limit": 1}):
             raise
         await _change(self, "space_release", {"space": name, "force": force})
 
 
 async def spaces(self: LockClient[Any]) -> list[SpaceInfo]:
     """Return all lockspaces that this client's node knows of, sorted by name."""
-    return [SpaceInfo.from_row(row) for row in await self.call("space_ls", {})]
+    return [SpaceInfo._from_row(row) for row in await self._call("space_ls", {})]
 
 
 async def _change(client: LockClient[Any], verb: str, args: dict[str, Any]) -> Any:
     """Send a change, which is not repeated. These calls have no timeout, so they do not wait long for bad disks."""
-    return await client.attempt(
+    return await client._attempt(
         lambda session: session.call(verb, args, b"", Deadline(TRY_PATIENCE_S)), repeat=False
     )
 

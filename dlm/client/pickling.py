@@ -15,14 +15,14 @@ from dlm.client.session.lock_client import LockClient
 from vsync.ipc.socket_channel import url_of
 
 #: The attributes of ``Client`` and ``AsyncClient`` that belong to the connection. All others are pickled.
-_OF_CONNECTION = ("connection", "_connections", "_users", "_session")
+_OF_CONNECTION = ("_connection", "_connections", "_users", "_session")
 
 _first_copies: dict[tuple[object, ...], LockClient[Any]] = {}  #: each lends its connection to the later ones
 
 
 def state_of(client: LockClient[Any], origin: dict[str, Any] | None) -> dict[str, Any]:
     """Return what is pickled. ``origin`` has the arguments that the connection does not know."""
-    connection, kind = client.connection, type(client).__name__
+    connection, kind = client._connection, type(client).__name__
     if origin is None or not connection.owns_channel:
         raise TypeError(
             f"cannot pickle a {kind} of an embedded node or an open channel, because other processes cannot reach "
@@ -48,10 +48,10 @@ def restore(client: LockClient[Any], state: dict[str, Any], kind: Callable[..., 
 
 def _first_copy(kind: Callable[..., LockClient[Any]], arguments: dict[str, Any]) -> LockClient[Any]:
     new = kind(**arguments)
-    if not new.connection.reconnect:  # it has only one session, whose end would affect all later tasks
+    if not new._connection.reconnect:  # it has only one session, whose end would affect all later tasks
         return new
     key = kind, os.getpid(), url_of(arguments["url"]), repr(arguments)  # ``keep=True`` equals ``keep=1``
     first = _first_copies.setdefault(key, new)
-    if first.connection.closed:
+    if first._connection.closed:
         first = _first_copies[key] = new
     return first

@@ -73,7 +73,7 @@ class _CallbackRecord(Record):
 
     def unlock(self, wait: bool) -> Sequence[Unlock]:
         if (lock := self._lock()) is not None:
-            lock.abandon()
+            lock._abandon()
         return ()
 
     def note_blocking(self, mode: int) -> None:
@@ -102,7 +102,7 @@ class CallbackLock(LockHandle):
         super().__init__(session, name, mode)
         self._record.keep = False  # its status blocks belong to one session
         self.operation: Lksb | None = None  #: the one in progress
-        self.last = Lksb(self.serial, name)  #: the latest status block
+        self.last = Lksb(self._serial, name)  #: the latest status block
         self.unlocking: Lksb | None = None  #: the status block of the unlock in progress
         self.cancel: object | None = None  #: stands for the cancel in progress
         self.deadlocked = False  #: report the cancel as a deadlock
@@ -157,8 +157,8 @@ class CallbackLock(LockHandle):
             lksb.value = bytes(result.get("value") or b"")
         blocks = self._complete(lksb, Status.OK)
         self._announced = True
-        if self.lost_reason is not None:  # the loss came before the reply
-            self.report_loss(self.lost_reason)
+        if self._lost_reason is not None:  # the loss came before the reply
+            self.report_loss(self._lost_reason)
         return blocks
 
     def refused(self, lksb: Lksb, failure: BaseException, old: Mode | None) -> list[Lksb]:
@@ -196,7 +196,7 @@ class CallbackLock(LockHandle):
         if lksb is self.operation:
             self.operation = None
             self.deadlocked = False
-        holds = self._record.life is GRANTED and status is not Status.EUNLOCK and self.lost_reason is None
+        holds = self._record.life is GRANTED and status is not Status.EUNLOCK and self._lost_reason is None
         lksb.mode = self._record.mode if holds else None
         lksb.status = status
         self.reported_mode = lksb.mode
@@ -231,17 +231,17 @@ class CallbackLock(LockHandle):
 
     def _stale(self, mode: int) -> bool:
         """True if the lock does not block ``mode`` any more: it was converted or has ended."""
-        if self.reported_mode is None or self.released or self.lost_reason is not None:
+        if self.reported_mode is None or self.released or self._lost_reason is not None:
             return True
         return COMPATIBLE[self.reported_mode][mode]
 
     # -- loss
 
-    def abandon(self) -> None:
+    def _abandon(self) -> None:
         """End the lock without a completion callback, as ``Lockspace.close`` does."""
         with self._guard:
             self._record.mark_withdrawn()
-            self._session.post("unlock", {"h": self.serial})
+            self._session.post("unlock", {"h": self._serial})
 
     def mark_lost(self, reason: str, session: BaseSession | None = None) -> None:
         """Note the loss and queue ``on_lost``; see ``Record.mark_lost``."""
@@ -249,8 +249,8 @@ class CallbackLock(LockHandle):
             return
         with self._guard:
             Record.mark_lost(self._record, reason, session)
-            if self.lost_reason is not None:
-                self.report_loss(self.lost_reason)
+            if self._lost_reason is not None:
+                self.report_loss(self._lost_reason)
 
     @property
     def watched(self) -> bool:
@@ -261,4 +261,4 @@ class CallbackLock(LockHandle):
         """Queue ``on_lost`` if the lock is ``watched``; afterwards it is not."""
         if self.watched and self._on_lost is not None:
             on_lost, self._on_lost = self._on_lost, None
-            self._callbacks.add(partial(on_lost, self.serial, reason), urgent=True)
+            self._callbacks.add(partial(on_lost, self._serial, reason), urgent=True)

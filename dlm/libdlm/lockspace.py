@@ -102,7 +102,7 @@ class Lockspace:
         on_lost = None if on_lost is None else fitted(on_lost, "on_lost(lkid, reason)")
         self._client = over if isinstance(over, Client) else Client(over, reconnect=False)
         self._own = None if self._client is over else self._client
-        shared = self._client.open().session
+        shared = self._client.open()._latest_session
         self.name: str = shared.space if name is None else name  #: The name of the lockspace.
         try:
             with refusals.refusing():
@@ -180,17 +180,17 @@ class Lockspace:
         with self._guard:
             self._require_open()
             lock = CallbackLock(self._session, self._guard, self._callbacks, key, Mode(mode), self._on_lost)
-            lksb = Lksb(lock.serial, key, value or b"")
+            lksb = Lksb(lock._serial, key, value or b"")
             lock.call(ast, bast, astarg)
             lock.begin(lksb, given)
-            self._locks[lock.serial] = lock
-            args |= {"h": lock.serial, "blocking": lock._record.tells, "no_quorum": "wait"}
+            self._locks[lock._serial] = lock
+            args |= {"h": lock._serial, "blocking": lock._record.tells, "no_quorum": "wait"}
             try:
                 self._request("lock", args, partial(self._answered, lock, lksb, None))
             except BaseException:
-                self._locks.pop(lock.serial, None)
+                self._locks.pop(lock._serial, None)
                 lock._record.mark_withdrawn()
-                self._session.post("unlock", {"h": lock.serial})
+                self._session.post("unlock", {"h": lock._serial})
                 raise
         return lksb
 
@@ -226,8 +226,8 @@ class Lockspace:
             lock = self._find(lkid, "E8")
             if lock.operation is not None or lock.unlocking is not None:
                 raise LockBusy(f"lock {lkid}: an operation is in progress", name=lock.name, rule="E10")
-            if lock.lost_reason is not None:
-                raise lock._record.error_for(lock.lost_reason)
+            if lock._lost_reason is not None:
+                raise lock._record.error_for(lock._lost_reason)
             old, new = lock.mode, Mode(mode)
             with refusals.refusing(lock.name):
                 arguments.check_convert(args, old, new, arguments.flags(args))
@@ -276,7 +276,7 @@ class Lockspace:
         given = Flag(flags)
         if int(flags) & ~UNLOCK_FLAGS:
             raise InvalidRequest(f"unlock does not accept the flags {int(flags) & ~UNLOCK_FLAGS:#x}", rule="E20")
-        args: dict[str, Any] = {"h": lkid, **given.args()}
+        args: dict[str, Any] = {"h": lkid, **given._args()}
         with refusals.refusing():
             arguments.check_unlock(arguments.flags(args))
         if given & Flag.CANCEL:
@@ -406,7 +406,7 @@ class Lockspace:
         """
         key = self._name(lock) if isinstance(lock, int) else name_bytes(lock)
         try:
-            return LockInfo.from_row(run(self._session.call("show", {"name": key, "space": self.name}, key)))
+            return LockInfo._from_row(run(self._session.call("show", {"name": key, "space": self.name}, key)))
         except NotHeld:
             return None
 
@@ -436,7 +436,9 @@ class Lockspace:
         with self._guard:
             lock = self._find(lkid, "E21")
         session = self._session  # the page with the lease may not be as new as the grant
-        run(session.wait(lambda: session.closed or session.lease()[0] >= lock.generation, SETTLE_S, lambda: POLL_S))
+        run(
+            session.wait(lambda: session.closed or session.lease()[0] >= lock._generation, SETTLE_S, lambda: POLL_S)
+        )
         lock.check()
 
     def purge(self, node: int | None = None, pid: int = 0) -> int | None:
@@ -486,7 +488,7 @@ class Lockspace:
             self._own.close()
             return
         for lock in due:
-            self._session.post("unlock", {"h": lock.serial})
+            self._session.post("unlock", {"h": lock._serial})
 
     def release(self, force: int = 0) -> None:
         """Release the lockspace in the whole cluster, and close this object.
@@ -526,7 +528,7 @@ class Lockspace:
         """Return the arguments that lock and convert have in common."""
         self._session.check_process()
         given = Flag(flags) & ~Flag.FORCEUNLOCK  # ignored here
-        args: dict[str, Any] = {**given.args(), **Deadline(timeout).args(), "parent": parent, "range": extent}
+        args: dict[str, Any] = {**given._args(), **Deadline(timeout).args(), "parent": parent, "range": extent}
         if timeout == 0:
             args["noqueue"] = True
         with refusals.refusing():
@@ -566,9 +568,9 @@ class Lockspace:
         with self._guard:
             blocks = outcome()
             if lock.over:
-                self._locks.pop(lock.serial, None)
+                self._locks.pop(lock._serial, None)
         for block in blocks:
-            block.announce()
+            block._announce()
 
     def _find(self, lkid: int, rule: str) -> CallbackLock:
         if lkid == 0 and rule == "E8":
@@ -617,7 +619,7 @@ class LeaseWatch:
         published, deadline = self._session.lease()
         now = self._session.clock_us()
         if not lock.fence and (published < generation or now >= deadline):
-            self._fresh[lock.serial] = now + LAG_US
+            self._fresh[lock._serial] = now + LAG_US
         self._wake()
 
     def close(self) -> None:
@@ -630,7 +632,7 @@ class LeaseWatch:
         if generation > self._generation:
             self._generation = generation
             for lock in self._locks.values():
-                if lock.fence and lock.generation < generation:
+                if lock.fence and lock._generation < generation:
                     lock.mark_lost("evicted")
 
     def _look(self) -> float | None:
@@ -647,7 +649,7 @@ class LeaseWatch:
                 return session.lease_rest_s()
             self._fresh = {serial: until for serial, until in self._fresh.items() if now < until}
             for lock in self._locks.values():
-                if lock.serial not in self._fresh and lock.loss_now() == "lease":
+                if lock._serial not in self._fresh and lock._loss_now() == "lease":
                     # A node that ends a session says so in the lease first, then in a frame.
                     lock.report_loss("daemon_gone" if session.lease() == (0, 0) else "lease")
             return POLL_S if any(lock.watched for lock in self._locks.values()) else None

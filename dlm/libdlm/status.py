@@ -116,7 +116,7 @@ class Lksb:
         is_complete = wait_until(self._completed.done, seconds_to_wait(timeout), self._completed)
         return self.status if is_complete else Status.EINPROGRESS
 
-    def announce(self) -> None:
+    def _announce(self) -> None:
         """Wake those who wait. The lockspace calls this once, when the block is complete."""
         try:
             self._over.set_result(self.status)

@@ -40,20 +40,25 @@ class Passage:
 
     generation: int  #: The round of the barrier. Parties that pass together have the same generation.
     number: int  #: This party's number, from 0 to ``parties - 1``. It is unique within the generation.
-    seat: Any  #: a lock handle
-    gate: Any
+    _seat: Any  #: a lock handle
+    _gate: Any
     _seats: Sequence[bytes] = field(repr=False, compare=False)
     _claims: Claims = field(repr=False, compare=False)
+
+    def __repr__(self) -> str:
+        return (
+            f"Passage(generation={self.generation}, number={self.number}, seat={self._seat!r}, gate={self._gate!r})"
+        )
 
     @property
     def lost(self) -> Any:
         """An event that is set if the barrier stops counting this party. It is relevant only inside the block."""
-        return self.seat.lost
+        return self._seat.lost
 
     @property
     def wait_valid(self) -> Any:
         """Call it like :meth:`dlm.Held.wait_valid`, to continue in the block after ``lost`` was set."""
-        return self.seat.wait_valid
+        return self._seat.wait_valid
 
 
 class BarrierBase(Portable):
@@ -87,7 +92,7 @@ class BarrierBase(Portable):
             NotConnected: The daemon is unavailable.
         """
         passage = await self._arrive(claims, self.timeout if timeout is None else timeout, stays=False)
-        claims.abandon()
+        claims._abandon()
         return passage.number
 
     # -- arriving
@@ -100,7 +105,7 @@ class BarrierBase(Portable):
             passed = await self._through(claims, session, deadline, stays)
             return Passage(*passed or await FormerRecipe(self).arrive(claims, session, deadline), claims)
 
-        return await self._client.attempt(step, claims, deadline, self.name, repeat=False)
+        return await self._client._attempt(step, claims, deadline, self.name, repeat=False)
 
     async def _through(self, claims: Claims, session: Session, deadline: Deadline, stays: bool) -> Passed | None:
         """Wait until the barrier has opened. Return ``None`` if the party must use the recipe of 0.6.0."""
@@ -119,7 +124,7 @@ class BarrierBase(Portable):
         except DLMError as error:
             if getattr(error, "code", "") != FORMER_RECIPE:
                 raise self._failure(error, asked) from None
-            claims.abandon()
+            claims._abandon()
             return None
         generation, number = PASSAGE.unpack_from(value)
         starts = range(PASSAGE.size, len(value) if stays else 0, SEAT_SIZE)
@@ -159,7 +164,7 @@ class BarrierBase(Portable):
         return LockRequest(claims, self._handle(session, name, mode), deadline, flags)
 
     def _handle(self, session: Session, name: bytes, mode: Mode) -> LockHandle:
-        held: LockHandle = self._client.handle_class(session, name, mode)
+        held: LockHandle = self._client._handle_class(session, name, mode)
         held._choose_keep(False)  # a party ends with its session
         return held
 
@@ -170,17 +175,17 @@ class BarrierBase(Portable):
 
     async def _leave(self, passage: Passage, error: BaseException | None) -> None:
         """Wait until all others have left or died. After an exception leave without waiting."""
-        claims, session, deadline = passage._claims, passage.seat._session, Deadline(self.timeout)
+        claims, session, deadline = passage._claims, passage._seat._session, Deadline(self.timeout)
         if session.foreign:
             return
-        seat = passage.seat
-        lost = seat.loss_error(is_final=True) or (
+        seat = passage._seat
+        lost = seat._loss_error(is_final=True) or (
             seat._interruption() if seat._is_doubted and error is None else None
         )
-        seat.abandon()
+        seat._abandon()
         for name in passage._seats if error is None and lost is None else ():
-            (await self._ask(claims, session, name, Mode.CR, deadline).granted()).abandon()
-        claims.abandon()
+            (await self._ask(claims, session, name, Mode.CR, deadline).granted())._abandon()
+        claims._abandon()
         if lost is not None:
             add_loss(error, lost)
 

@@ -163,7 +163,7 @@ async def _take_away(self: LockClient[Any], locks: Iterable[tuple[bytes, int | N
                 if holder.fence in broken or await _any_has_escaped(self, key, [holder]):
                     awaited.setdefault(key, []).append(holder)
             except PermissionDenied as error:
-                error.args = (f"lock {name_text(key)!r} stays with {holder.who_with(NO_NAMES)}: {error}",)
+                error.args = (f"lock {name_text(key)!r} stays with {holder._who_with(NO_NAMES)}: {error}",)
                 refusal = error
     for key, holders in awaited.items():
         await _until_released(self, key, holders, broken)
@@ -192,8 +192,8 @@ async def _ask(self: LockClient[Any], name: bytes, holder: Holder) -> bool:
 
 
 async def _outcome(self: LockClient[Any], args: dict[str, Any]) -> str:
-    while (outcome := (await self.call("break", args))["outcome"]) == "again":
-        await self.connection.driver().wait(lambda: False, RETRY_S)
+    while (outcome := (await self._call("break", args))["outcome"]) == "again":
+        await self._connection.driver().wait(lambda: False, RETRY_S)
     return str(outcome)
 
 
@@ -235,7 +235,7 @@ async def _until_released(
         may_move = [one for one in awaited if one.kept or one.fence not in broken]
         if not is_held and not await _any_has_escaped(self, name, may_move):
             return
-        await self.connection.driver().wait(lambda: False, pause)
+        await self._connection.driver().wait(lambda: False, pause)
         pause = min(2 * pause, RETRY_S)
 
 

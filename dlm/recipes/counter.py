@@ -69,10 +69,12 @@ class CounterBase(ProcessBound):
             asked = LockRequest(claims, held, FOREVER, Flag.EXPEDITE, no_quorum="fail", xid=0)
             await asked.granted_to_query(limit)
             await pins.confirm(session, limit)
-            held.abandon()
+            held._abandon()
             return held.value
 
-        return self._number(await self._client.attempt(step, claims, name=self._key, no_quorum="fail", waits=False))
+        return self._number(
+            await self._client._attempt(step, claims, name=self._key, no_quorum="fail", waits=False)
+        )
 
     async def _add(self, claims: Claims, amount: int = 1, timeout: Timeout = None) -> int:
         """Atomically add to the counter, and return the new value. The first addition creates the counter.
@@ -102,7 +104,7 @@ class CounterBase(ProcessBound):
 
         # The step returns ``OutcomeUnknown``, because ``attempt`` would repeat it after such an exception.
         try:
-            result = await pins.naming_disks(self._client, self._client.attempt(step, claims, deadline, self._key))
+            result = await pins.naming_disks(self._client, self._client._attempt(step, claims, deadline, self._key))
         except LockTimeout as late:
             refusals.in_recipe_terms(late, self.name, "an addition to the counter")
             raise

@@ -128,21 +128,21 @@ class TermBase(AnyHandle, Generic[H]):
         """The lock has moved. Until this is done, or if it fails, observers find the leader in the table."""
         session, claims = self.held._session, Claims()
         with suppress(DLMError):
-            self._notifier.abandon()
+            self._notifier._abandon()
             self._notifier = await Notifier.open(claims, session, "election", self._election.name, FOREVER)
             await session.driver.wait(lambda: not self.held.converting, GRACE_S, session.changed)
             if not self.held.released:
                 claims.clear()
                 await self._announce(None)
-        claims.abandon()
+        claims._abandon()
 
     @property
     def _parts(self) -> Sequence[LockHandle]:
         return (self.held,)
 
     def _release(self, wait: bool, invalidate: bool) -> Released:
-        lost = None if self.held.released else self.loss_error(is_final=True)
-        self.abandon()
+        lost = None if self.held.released else self._loss_error(is_final=True)
+        self._abandon()
         return lost, self._unlocks
 
     async def _released_by(
@@ -150,7 +150,7 @@ class TermBase(AnyHandle, Generic[H]):
     ) -> None:
         """Without a quorum the node does not confirm the release, so the wait ends with the lease."""
         held, session = self.held, self.held._session
-        if held.kept_until():  # the keeper ends that wait
+        if held._kept_until():  # the keeper ends that wait
             await AnyHandle._released_by(self, lost, unlocks, timeout)
             return
         for reply, _ in unlocks:
@@ -160,15 +160,15 @@ class TermBase(AnyHandle, Generic[H]):
         if lost is not None:
             raise lost
 
-    def abandon(self) -> None:
-        certain = self.held.loss_now() is None  # after a loss the node may not answer
+    def _abandon(self) -> None:
+        certain = self.held._loss_now() is None  # after a loss the node may not answer
         self.held._record.set_value(b"")
         # It does not matter whether the block is written: the end of the session marks it as not valid.
         self._unlocks = [(reply, False) for reply, _ in self.held._record.unlock(wait=certain)] or self._unlocks
-        self._election.ended(self, self._notifier, certain)
+        self._election._ended(self, self._notifier, certain)
 
     def __repr__(self) -> str:
-        reason = self.loss_now()
+        reason = self._loss_now()
         state = "suspended" if reason == "lease" else reason or ("resigned" if self.released else "leading")
         return f"<{type(self).__name__} {self.fence} of {self.identity!r}, {state}>"
 
@@ -252,7 +252,7 @@ T = TypeVar("T", bound=TermBase[Any])
 class ElectionBase(ExplainsMissing, ProcessBound, Generic[T]):
     """The logic that ``Election`` and ``AsyncElection`` share."""
 
-    term_class: type[T]
+    _term_class: type[T]
     _instead_of = MappingProxyType(
         {
             "is_leader": "test `term.valid` on the term that campaign() or `for term in election` gives you",
@@ -313,17 +313,17 @@ class ElectionBase(ExplainsMissing, ProcessBound, Generic[T]):
 
     async def _until_won(self, claims: Claims, deadline: Deadline, resigned: int) -> T:
         def campaign() -> Flow[T]:
-            flow = self._client.attempt(
+            flow = self._client._attempt(
                 lambda session: self._win(claims, session, deadline, resigned), claims, deadline, self.name
             )
             return self._client._timed("term", self.name, flow)
 
-        if (term := await self._stop.run(self._client.connection.driver(), campaign)) is None:
+        if (term := await self._stop.run(self._client._connection.driver(), campaign)) is None:
             raise LockCancelled(f"election {name_text(self.name)!r}: this candidate was stopped", name=self.name)
         return term
 
     async def _win(self, claims: Claims, session: Session, deadline: Deadline, resigned: int) -> T:
-        wanted = self._client.handle_class(session, self._key, Mode.EX)
+        wanted = self._client._handle_class(session, self._key, Mode.EX)
         wanted._choose_keep(self._keep)
         wanted._limit_hold(self._max_hold)
         wanted._end_at_suspension()  # the leader stops its work then, and observers see no leader
@@ -338,7 +338,7 @@ class ElectionBase(ExplainsMissing, ProcessBound, Generic[T]):
             raise with_holders(late, asked.reply.error, "the leadership")
         # Only the winner joins the group. Otherwise every candidate would be told of every term and every rival.
         notifier = await Notifier.open(claims, session, "election", self.name, deadline)
-        term = self.term_class(self, held, notifier)
+        term = self._term_class(self, held, notifier)
         claims[:] = [term]
         self._terms.add(term)
         with suppress(NotHeld, LockBusy):  # resigned meanwhile, or moved and announced there
@@ -377,7 +377,7 @@ class ElectionBase(ExplainsMissing, ProcessBound, Generic[T]):
         self._resigned += 1
         self._resigning.notify()
         terms = self._terms.copy()
-        Claims(terms).abandon()
+        Claims(terms)._abandon()
 
         async def freed() -> None:
             for term in terms:
@@ -385,13 +385,13 @@ class ElectionBase(ExplainsMissing, ProcessBound, Generic[T]):
 
         return freed()
 
-    def ended(self, term: TermBase[Any], bell: Notifier, certain: bool) -> None:
+    def _ended(self, term: TermBase[Any], bell: Notifier, certain: bool) -> None:
         """Forget a term that is over, and wake the observers when they can read that. For ``Term``."""
         bell.farewell = True
         if certain and term._unlocks:
-            term._unlocks[0][0].then(bell.abandon)
+            term._unlocks[0][0].then(bell._abandon)
         else:
-            bell.abandon()
+            bell._abandon()
         self._terms.discard(term)
 
     # -- observing
@@ -409,7 +409,7 @@ class ElectionBase(ExplainsMissing, ProcessBound, Generic[T]):
             NotConnected: The daemon is unavailable.
         """
         leader = leader_in(await self._ask(claims))
-        claims.abandon()
+        claims._abandon()
         return leader
 
     async def _candidates(self, claims: Claims) -> tuple[Holder, ...]:
@@ -424,7 +424,7 @@ class ElectionBase(ExplainsMissing, ProcessBound, Generic[T]):
         """
         await self._ask(claims)  # now all nodes know the queue
         found = await inspection.contenders(self._client, self._key)
-        claims.abandon()
+        claims._abandon()
         return found or ()
 
     async def _ask(self, claims: Claims) -> LockHandle:
@@ -432,13 +432,13 @@ class ElectionBase(ExplainsMissing, ProcessBound, Generic[T]):
 
         async def look(session: Session) -> LockHandle:
             while True:
-                claims.abandon()
+                claims._abandon()
                 held = LockHandle(session, self._key, Mode.NL)
                 asked = LockRequest(claims, held, FOREVER, Flag.EXPEDITE, no_quorum="fail")
                 with suppress(LockLost):  # then read again
                     return await asked.granted_to_query()
 
-        return await self._client.attempt(look, no_quorum="fail")
+        return await self._client._attempt(look, no_quorum="fail")
 
     async def _look(self, claims: Claims, session: Session, stop: Callable[[], bool]) -> LockHandle | None:
         """Return an NL lock that has read the value block; ``None`` as soon as ``stop()``."""
@@ -487,7 +487,7 @@ class Loop:
             else:
                 self._pause = Deadline(SHORT_TERM_S)
                 return term
-            claims.abandon()
+            claims._abandon()
         return None
 
     async def _pause_after_short_terms(self) -> None:
@@ -497,7 +497,7 @@ class Loop:
         election = self._election
         if self._short_terms == 2:
             _log.warning(_SHORT_TERMS, name_text(election.name), SHORT_TERM_S)
-        driver = election._client.connection.driver()
+        driver = election._client._connection.driver()
         await election._stop.run(
             driver, lambda: driver.wait(self._is_over, self._pause.rest(), election._resigning)
         )
@@ -517,7 +517,7 @@ class Observer:
     async def next(self) -> Leader | None:
         """Return the leader: the first time at once, then when it is another one. A move is no change."""
         while True:
-            leader = await self._election._client.attempt(self._observe, waits=True)
+            leader = await self._election._client._attempt(self._observe, waits=True)
             if [leader and leader.term] != [known and known.term for known in self._known]:
                 self._known = [leader]
                 return leader
@@ -535,7 +535,7 @@ class Observer:
         leader = leader_in(look)
         if leader is not None and not await self._lives(leader, session, self._notifier):
             leader = None
-        self._looks.abandon()
+        self._looks._abandon()
         if (look is None or not heard.primary) and session.connection.expects_daemon():
             self._seen = -1
             return self._known[0] if self._known else None
@@ -601,7 +601,7 @@ class Election(ElectionBase[Term]):
                 election.stop()  # a service would call this on SIGTERM
     """
 
-    term_class = Term
+    _term_class = Term
     campaign = blocking_call(ElectionBase[Term]._campaign)
     resign = blocking(ElectionBase._resign)
     leader = blocking_call(ElectionBase._leader)
@@ -630,7 +630,7 @@ class Election(ElectionBase[Term]):
             while True:
                 yield run(observer.next())
         finally:
-            observer.claims.abandon()
+            observer.claims._abandon()
 
 
 class _Turn(Block[Term | None]):

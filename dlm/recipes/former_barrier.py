@@ -48,7 +48,7 @@ class FormerRecipe:
         await gate._convert(Mode.NL, deadline.patient().rest(), value=state)
         if not last and not await self._opens(gate, seat, generation, notifier, since, deadline):
             await self._give_up(gate, seat, generation, deadline)
-        notifier.abandon()
+        notifier._abandon()
         return generation, number, seat, gate, [self._seat(generation, each) for each in range(self.parties)]
 
     def _state(self, gate: LockHandle) -> tuple[bool, int]:
@@ -85,7 +85,7 @@ class FormerRecipe:
             waits = [
                 LockRequest(claims, LockHandle(session, seat, Mode.EX), deadline, apart=True) for seat in seats
             ]
-            (await first_answered(waits, deadline)).held.abandon()
+            (await first_answered(waits, deadline)).held._abandon()
 
     async def _free_seats(
         self, claims: Claims, session: Session, seats: list[bytes], deadline: Deadline
@@ -102,7 +102,7 @@ class FormerRecipe:
             portion, unchecked, size = sorted(unchecked[:size]), unchecked[size:], 2 * size
             looks = {n: self._ask(claims, session, seats[n], Mode.CR, deadline, Flag.NOQUEUE) for n in portion}
             free += [number for number, look in looks.items() if await look.if_free()]
-            Claims([look.held for look in looks.values()]).abandon()
+            Claims([look.held for look in looks.values()])._abandon()
         return free
 
     def _seat(self, generation: int, number: int) -> bytes:
@@ -153,4 +153,4 @@ class FormerRecipe:
 
 def is_gone(seat: LockHandle) -> bool:
     """True if the seat is lost. A lease that has run out may come back."""
-    return seat.loss_now() not in (None, "lease")
+    return seat._loss_now() not in (None, "lease")

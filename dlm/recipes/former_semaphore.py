@@ -66,9 +66,9 @@ class FormerRecipe:
         if gate.mode is Mode.EX:
             gate = await self._leave_gate(claims, gate, deadline.patient())
         gate._choose_keep(self._semaphore._keep)
-        if gate._record.keep and not gate.loss_now():  # its value block has the number of permits
+        if gate._record.keep and not gate._loss_now():  # its value block has the number of permits
             await gate._keep_now(deadline)
-        if slot.loss_now():  # while it left the gate
+        if slot._loss_now():  # while it left the gate
             await slot._wait_for_lease(deadline)
         self._semaphore._last = self._slots.index(slot.name)
         return slot, gate
@@ -103,7 +103,7 @@ class FormerRecipe:
             # The gate may have been granted during the search, and only its holder can record the number.
             if (slot is None or asked.reply.settled) and await asked.if_free() is not None:
                 return gate, slot
-            gate.abandon()
+            gate._abandon()
         return await self._keep_gate(claims, session, deadline.patient() if slot else deadline), slot
 
     async def _past_stopped_waiter(
@@ -116,7 +116,7 @@ class FormerRecipe:
             self._agree_with(found.value)
             if slot := await self._find(claims, session, deadline, found.holders[0].fence, []):
                 watch.found_permit()
-        watch.abandon()
+        watch._abandon()
         return slot
 
     async def _keep_gate(self, claims: Claims, session: Session, deadline: Deadline) -> LockHandle:
@@ -130,7 +130,7 @@ class FormerRecipe:
         try:
             await gate._convert(Mode.NL, deadline.rest(), value=count)
         except LockLost:  # while we waited; the permit was granted after the node joined again
-            gate.abandon()
+            gate._abandon()
             gate = await self._keep_gate(claims, gate._session, deadline)
             self._agree(gate)
         return gate
@@ -194,7 +194,7 @@ class FormerRecipe:
         taken = set()
         for number, reply in asked.items():
             with suppress(NotHeld):
-                info = LockInfo.from_row(await session.answer(reply))
+                info = LockInfo._from_row(await session.answer(reply))
                 if info.holders or info.converting or info.waiters:
                     taken.add(number)
         return taken
@@ -268,7 +268,7 @@ class GateWatch:
         """More permits may be free, so the session's next waiter polls immediately."""
         self._shared.next_poll = Deadline(0)
 
-    def abandon(self) -> None:
+    def _abandon(self) -> None:
         """Stop watching. Repeating the call is harmless."""
         waiters = self._shared.waiters
         try:

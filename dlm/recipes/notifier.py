@@ -102,7 +102,7 @@ class Notifier:
         await self._until(lambda: self.heard.notifications != seen or stop(), deadline, signal)
         return self.heard.notifications != seen
 
-    def abandon(self) -> None:
+    def _abandon(self) -> None:
         """Leave the group, if nobody else in this session uses it."""
         self.due, self.over = self.due or self.farewell, True
         if not self.session.closed:

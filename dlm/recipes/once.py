@@ -123,7 +123,7 @@ class Attempt:
         """
         if late.reason != "held":
             return False
-        claims, trouble = Claims(), await client.session.disk_trouble()
+        claims, trouble = Claims(), await client._latest_session.disk_trouble()
         has_holder = late._was_taken or late.holders  # if not, it has just released the lock, or the ring stalls
         try:
             if await self._inspect(client, claims, late, TRY_PATIENCE_S if has_holder and not trouble else GRACE_S):
@@ -132,8 +132,8 @@ class Attempt:
             if isinstance(error, PermissionDenied) or getattr(error, "code", "") in ("outdated", "no_state_dir"):
                 raise
         finally:
-            claims.abandon()
-        if trouble := await client.session.disk_trouble():  # the holder probably waits for them
+            claims._abandon()
+        if trouble := await client._latest_session.disk_trouble():  # the holder probably waits for them
             late.args = (f"{late}; {trouble}",)
         return False  # the caller reports the timeout
 
@@ -222,7 +222,7 @@ async def _gets_pinned(client: LockClient[Any], name: bytes) -> bool:
     while not await pins.is_pinned(client, name):
         if limit.over:
             return False
-        await pins.sleep(client.session, next(pause))
+        await pins.sleep(client._latest_session, next(pause))
     return True
 
 
@@ -309,7 +309,7 @@ async def _offer(
         if await attempt.begin(held, deadline):
             await _run(attempt, held, job, timeout, awaits)
             return True
-        held.abandon()
+        held._abandon()
     if attempt.warning:
         _log.warning("%s", attempt.warning)
     return False

@@ -44,7 +44,7 @@ async def naming_disks(client: LockClient[Any], request: Flow[R]) -> R:
     try:
         return await request
     except LockTimeout as late:
-        if (session := client.connection.session) is not None:
+        if (session := client._connection.session) is not None:
             await session.blame_disks(late)
         raise
 
@@ -83,7 +83,7 @@ async def set_pin(held: LockHandle, on: bool, deadline: Deadline, *, only_asks: 
             return
         session = held._session
         with suppress(NotConnected, NotHeld):
-            reply = session.request("pin", {"h": held.serial, "on": on})
+            reply = session.request("pin", {"h": held._serial, "on": on})
             seconds = limit.within(GRACE_S if only_asks else TRY_PATIENCE_S) or GRACE_S
             if await session.driver.wait(reply.done, seconds, reply):
                 is_done = refusals.result(reply, held.name)["pinned"] == on
@@ -169,7 +169,7 @@ async def delete(
     else:
         is_own = bool(held.value) or stored_for(name) != GROUP
     if not is_own:
-        held.abandon()
+        held._abandon()
         return False
     existed = bool(held.value)
     await set_pin(held, False, deadline)  # first: an operator may not write while another user's pin is there

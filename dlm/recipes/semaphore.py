@@ -62,13 +62,13 @@ class PermitBase(AnyHandle, Generic[H]):
     def _release(self, wait: bool, invalidate: bool) -> Released:
         released = self.held._release(wait, invalidate)
         if self._gate is not None:
-            self._gate.abandon()
+            self._gate._abandon()
         return released
 
-    def abandon(self) -> None:
-        self.held.abandon()
+    def _abandon(self) -> None:
+        self.held._abandon()
         if self._gate is not None:
-            self._gate.abandon()
+            self._gate._abandon()
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.number} of {name_text(self.name)!r}: {self.held!r}>"
@@ -80,7 +80,7 @@ T = TypeVar("T", bound=PermitBase[Any])
 class SemaphoreBase(ExplainsMissing, NoDecorator, Portable, Generic[T]):
     """The logic that ``Semaphore`` and ``AsyncSemaphore`` share."""
 
-    permit_class: type[T]
+    _permit_class: type[T]
     _instead_of_decorator = "use a `with` statement in the function"
     _instead_of = MappingProxyType(
         {"release": "use `with`, or call release() on the permit that acquire() returns"}
@@ -133,7 +133,7 @@ class SemaphoreBase(ExplainsMissing, NoDecorator, Portable, Generic[T]):
                 "wait, or timeout=…"
             )
         deadline = Deadline(self.timeout if timeout is ... else timeout)
-        flow = self._client.attempt(lambda s: self._take(claims, s, deadline), claims, deadline, self.name)
+        flow = self._client._attempt(lambda s: self._take(claims, s, deadline), claims, deadline, self.name)
         try:
             return await self._client._timed("permit", self.name, flow)
         except LockTimeout as late:
@@ -163,7 +163,7 @@ class SemaphoreBase(ExplainsMissing, NoDecorator, Portable, Generic[T]):
         gate = None
         if (held := await self._from_table(claims, session, deadline)) is None:
             held, gate = await FormerRecipe(self).take(claims, session, deadline)
-        return self.permit_class(self.name, int(held.name[len(self._gate) + 1 :]), held, gate)
+        return self._permit_class(self.name, int(held.name[len(self._gate) + 1 :]), held, gate)
 
     async def _from_table(self, claims: Claims, session: Session, deadline: Deadline) -> LockHandle | None:
         """Request a permit. Return ``None`` if this call has to use the recipe of 0.6.0."""
@@ -182,7 +182,7 @@ class SemaphoreBase(ExplainsMissing, NoDecorator, Portable, Generic[T]):
                 raise self._mismatch(asked.reply.error.more["value"]) from None
             if error.code != FORMER_RECIPE:
                 raise
-            wanted.abandon()
+            wanted._abandon()
             return None
         if held is None:
             raise self._too_late(deadline, asked.reply.error)
@@ -190,7 +190,7 @@ class SemaphoreBase(ExplainsMissing, NoDecorator, Portable, Generic[T]):
 
     def _handle(self, session: Session, name: bytes) -> LockHandle:
         """Return the handle for a permit, before it is requested."""
-        held: LockHandle = self._client.handle_class(session, name, Mode.EX)
+        held: LockHandle = self._client._handle_class(session, name, Mode.EX)
         held._choose_keep(self._keep)
         held._limit_hold(self._max_hold)
         return held
@@ -239,7 +239,7 @@ class Semaphore(SemaphoreBase[Permit], Block[Permit]):
             print("downloading with permit", permit.number)
     """
 
-    permit_class = Permit
+    _permit_class = Permit
     acquire = blocking_call(SemaphoreBase[Permit]._acquire)
     try_acquire = blocking_call(SemaphoreBase[Permit]._try_acquire)
     holders = blocking(SemaphoreBase._holders)

@@ -65,9 +65,9 @@ class Backend:
         self.held: set[Held] = set()  #: the locks of the program, and its terms as a leader
         self.client = Client(options.url, space=options.space)
         # Wait only for a planned restart. In any other outage, the option ``timeout`` limits the wait.
-        self.client.connection.may_get_daemon = bool  # type: ignore[method-assign]
+        self.client._connection.may_get_daemon = bool  # type: ignore[method-assign]
         try:
-            run(self.client.attempt(nothing, deadline=Deadline(options.timeout)))
+            run(self.client._attempt(nothing, deadline=Deadline(options.timeout)))
         except BaseException:
             self.client.close()
             raise
@@ -99,7 +99,7 @@ class Backend:
 
     def take(self, name: bytes, mode: Mode, flags: Flag = NO_FLAGS) -> Held:
         """Acquire a lock that others block for a moment at most. It is not kept: a dead member must go soon."""
-        no_quorum = "wait" if self.client.connection.expects_daemon() else "fail"
+        no_quorum = "wait" if self.client._connection.expects_daemon() else "fail"
         return self.acquire(name, mode, self.options.timeout, flags, no_quorum=no_quorum, keep=False)
 
     @contextmanager
@@ -109,7 +109,7 @@ class Backend:
         try:
             yield held
         finally:
-            held.abandon()
+            held._abandon()
 
     def write(self, held: Held, value: bytes) -> None:
         """Write the value block of an EX lock."""
@@ -122,7 +122,7 @@ class Backend:
         replies = [reply for held in handles for reply, _ in held._record.unlock(wait=held.valid)]
         for reply in replies:
             while not reply.done() and not deadline.over and self.client.state == "open":
-                run(self.client.session.driver.wait(reply.done, POLL_S, reply))
+                run(self.client._latest_session.driver.wait(reply.done, POLL_S, reply))
 
     def close(self) -> None:
         """End the session. Held locks are released first, so that they are free when the call returns."""

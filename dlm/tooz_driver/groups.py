@@ -83,7 +83,7 @@ class Groups:
                 yield guard
         except LockTimeout as late:
             if late.name == name:
-                run(self._backend.client.session.blame_disks(late))
+                run(self._backend.client._latest_session.blame_disks(late))
             raise
 
     def _confirmed(self, look: Callable[[], R]) -> R:
@@ -95,7 +95,7 @@ class Groups:
             await pins.confirm(session, deadline)
             return found
 
-        return run(client.attempt(step))
+        return run(client._attempt(step))
 
     def _deadline(self) -> Deadline:
         return Deadline(self._backend.options.timeout)

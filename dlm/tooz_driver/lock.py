@@ -74,8 +74,8 @@ class VsyncLock(locking.Lock):
             try:
                 return backend.hold(self._key, mode, deadline.rest())
             except (NotConnected, LockLost):
-                if patience is None or session is not backend.client.connection.session:
-                    patience, session = Deadline(backend.options.timeout), backend.client.connection.session
+                if patience is None or session is not backend.client._connection.session:
+                    patience, session = Deadline(backend.options.timeout), backend.client._connection.session
                 if backend.closed or deadline.over or patience.over:
                     raise
             time.sleep(deadline.within(RETRY_S))

@@ -183,7 +183,7 @@ class Members:
             return
         deadline = None
         while (info := client.show(name, fresh=True)) and (record := _record_of(info)):
-            deadline = deadline or Deadline(client.session.channel.welcome["lease_us"] / 1e6 + GRACE_S)
+            deadline = deadline or Deadline(client._latest_session.channel.welcome["lease_us"] / 1e6 + GRACE_S)
             if deadline.over or any(one.pid for one in info.holders or () if one.fence == record.fence):
                 return
             time.sleep(POLL_S)
@@ -201,7 +201,7 @@ class Members:
                 exists.check()
                 self._write(guard, record)
             except BaseException:
-                held.abandon()
+                held._abandon()
                 raise
             self._forget(group)
             self._joined[group] = _Joined(held, record)
@@ -265,7 +265,7 @@ class Members:
         return _record_of(self._backend.client.show(name, fresh=True))
 
     def _write(self, guard: Held, record: Record) -> None:
-        value, limit = record.pack(), self._backend.client.session.value_limit
+        value, limit = record.pack(), self._backend.client._latest_session.value_limit
         if len(value) > limit:
             raise ToozError(
                 f"these capabilities need a value_limit of {len(value)} bytes, and lockspace {guard.space!r} has "

@@ -35,9 +35,9 @@ class Waiting(Row):
     @property
     def who(self) -> str:
         """A human-readable description of the request's owner."""
-        return self.who_with(NO_NAMES)
+        return self._who_with(NO_NAMES)
 
-    def who_with(self, nodes: Mapping[int, str]) -> str:
+    def _who_with(self, nodes: Mapping[int, str]) -> str:
         """The same with the names of nodes, which ``nodes`` has by their ids."""
         if self.hidden:
             return "a process"
@@ -59,7 +59,7 @@ class Waiting(Row):
 
 def cycle_from(rows: Iterable[Mapping[str, Any]]) -> tuple[Waiting, ...]:
     """Return the cycle in the node's refusal, the refused request first."""
-    return tuple(map(Waiting.from_row, rows))
+    return tuple(map(Waiting._from_row, rows))
 
 
 def cycle_text(cycle: Iterable[Waiting], nodes: Mapping[int, str] = NO_NAMES) -> str:
@@ -67,7 +67,7 @@ def cycle_text(cycle: Iterable[Waiting], nodes: Mapping[int, str] = NO_NAMES) ->
     links = list(cycle)
     if not links:
         return ""
-    text = f"{links[0].who_with(nodes)} {links[0].wants}"
+    text = f"{links[0]._who_with(nodes)} {links[0].wants}"
     for link in links[1:]:
-        text += f" behind {link.who_with(nodes)}, which {link.wants}"
-    return f"{text} behind {links[0].who_with(nodes)}"
+        text += f" behind {link._who_with(nodes)}, which {link.wants}"
+    return f"{text} behind {links[0]._who_with(nodes)}"

@@ -24,9 +24,9 @@ class FailureInfo(Row):
     _keys: ClassVar[Mapping[str, str]] = {"since_s": "since_us"}
 
     @classmethod
-    def from_row(cls, row: Mapping[str, Any]) -> FailureInfo:
+    def _from_row(cls, row: Mapping[str, Any]) -> FailureInfo:
         """Make one from a row of the node's reply."""
-        return cls.read({**row, "needs": row["needs"].split(", ") if row["needs"] else ()})
+        return cls._read({**row, "needs": row["needs"].split(", ") if row["needs"] else ()})
 
 
 @frozen_row

@@ -54,9 +54,9 @@ class LockEvent(Row):
     _keys: ClassVar[Mapping[str, str]] = {"handle": "h", "ago_s": "ago_us"}
 
     @classmethod
-    def from_row(cls, row: Mapping[str, Any], now_us: int = 0) -> LockEvent:
+    def _from_row(cls, row: Mapping[str, Any], now_us: int = 0) -> LockEvent:
         """Make one from a row of the node's reply to ``history``; ``now_us`` is the node's clock then."""
-        return cls.read({**row, "ago_us": now_us - row["at_us"], "fence": row["fence"] or row["before_fence"]})
+        return cls._read({**row, "ago_us": now_us - row["at_us"], "fence": row["fence"] or row["before_fence"]})
 
     @property
     def of_name(self) -> bool:
@@ -66,9 +66,9 @@ class LockEvent(Row):
     @property
     def remark(self) -> str:
         """The additional details that ``dlm history`` prints for this event."""
-        return self.remark_with(NO_NAMES)
+        return self._remark_with(NO_NAMES)
 
-    def remark_with(self, nodes: Mapping[int, str]) -> str:
+    def _remark_with(self, nodes: Mapping[int, str]) -> str:
         """The same with the names of nodes, which ``nodes`` has by their ids."""
         if self.of_name:
             if self.holders is None:
@@ -89,10 +89,10 @@ class NameHistory(Row):
     events: tuple[LockEvent, ...]  #: The events, oldest first.
 
     @classmethod
-    def from_answer(cls, answer: Mapping[str, Any]) -> NameHistory:
+    def _from_answer(cls, answer: Mapping[str, Any]) -> NameHistory:
         """Make one from the node's reply to ``history``."""
-        events = [LockEvent.from_row(row, answer["now_us"]) for row in answer["events"]]
-        return cls.read({**answer, "events": events})
+        events = [LockEvent._from_row(row, answer["now_us"]) for row in answer["events"]]
+        return cls._read({**answer, "events": events})
 
     def __iter__(self) -> Iterator[LockEvent]:
         return iter(self.events)
@@ -112,6 +112,6 @@ class HeldAt(Row):
     holders: tuple[Holder, ...] | None
 
     @classmethod
-    def from_answer(cls, answer: Mapping[str, Any]) -> HeldAt:
+    def _from_answer(cls, answer: Mapping[str, Any]) -> HeldAt:
         """Make one from the node's reply to ``held_at``."""
-        return cls.read(answer)
+        return cls._read(answer)

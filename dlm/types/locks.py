@@ -87,7 +87,7 @@ class Flag(IntFlag):
     FORCEUNLOCK = 0x20000  #: Unlock even while an operation is in progress.
     TIMEOUT = 0x40000  #: Accepted, but has no effect. Use the ``timeout`` argument.
 
-    def args(self) -> dict[str, bool]:
+    def _args(self) -> dict[str, bool]:
         """Return the flags as arguments of a request."""
         if not self:
             return {}
@@ -139,9 +139,9 @@ class Holder(Row):
     _keys: ClassVar[Mapping[str, str]] = {"handle": "h", "program": "name"}
 
     @classmethod
-    def from_row(cls, row: Mapping[str, Any], waits: bool = False) -> Holder:
+    def _from_row(cls, row: Mapping[str, Any], waits: bool = False) -> Holder:
         """Make one from an element of a queue in the reply to ``ls`` or ``show``; ``waits``: not of the holders."""
-        return cls.read(row if waits else {**row, "asked": None})
+        return cls._read(row if waits else {**row, "asked": None})
 
     @property
     def pinned(self) -> bool:
@@ -170,7 +170,7 @@ class Holder(Row):
         process = self.pid or f"#{self.session}"  # a session number must not look like a process ID
         return f"{nodes.get(self.node, self.node)}/{process}{wanted}{self._remark()}"
 
-    def who_with(self, nodes: Mapping[int, str]) -> str:
+    def _who_with(self, nodes: Mapping[int, str]) -> str:
         """Describe its process for a message. ``nodes`` has the names of nodes by their ids."""
         if self.pinned or self.anchor:
             return PIN_TEXT if self.pinned else ANCHOR_TEXT
@@ -208,13 +208,13 @@ class LockInfo(Row):
     value: bytes | None = None  #: The value block as it was last written, or ``None`` if it was not reported.
 
     @classmethod
-    def from_row(cls, row: Mapping[str, Any]) -> LockInfo:
+    def _from_row(cls, row: Mapping[str, Any]) -> LockInfo:
         """Make one from the node's reply to ``show``, or from a row of ``ls``."""
         if not (row.get("converting") or row.get("waiters")):
-            return cls.read(row)
+            return cls._read(row)
         queues = {key: row[key] for key in ("converting", "waiters") if row.get(key)}
-        waiting = {key: [Holder.from_row(one, waits=True) for one in queue] for key, queue in queues.items()}
-        return cls.read({**row, **waiting})
+        waiting = {key: [Holder._from_row(one, waits=True) for one in queue] for key, queue in queues.items()}
+        return cls._read({**row, **waiting})
 
     def blockers(self, node: int, session: int, handle: int) -> tuple[Holder, ...]:
         """Return the locks and requests that block one waiting lock.

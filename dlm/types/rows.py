@@ -62,7 +62,7 @@ class Row:
     _keys: ClassVar[Mapping[str, str]] = {}  #: the key of a field in the reply, where it is not the field's name
 
     @classmethod
-    def read(cls, row: Mapping[str, Any]) -> Self:
+    def _read(cls, row: Mapping[str, Any]) -> Self:
         """Make one from a row. Where it has no value the field gets its default, or an empty value."""
         get = row.get
         return cls(*[
@@ -71,9 +71,9 @@ class Row:
         ])  # fmt: skip
 
     @classmethod
-    def from_row(cls, row: Mapping[str, Any]) -> Self:
+    def _from_row(cls, row: Mapping[str, Any]) -> Self:
         """Make one from a row of the node's reply."""
-        return cls.read(row)
+        return cls._read(row)
 
     def to_json(self) -> dict[str, Any]:
         """Return this record as a JSON-serializable dictionary, with modes and names as strings."""
@@ -107,7 +107,7 @@ def _converter(kind: Any) -> tuple[Callable[[Any], Any], Any]:
         convert, _ = _converter(parts[0])
         return (lambda values: tuple(map(convert, values))), ()
     if issubclass(kind, Row):
-        return (lambda value: value if isinstance(value, kind) else kind.from_row(value)), None
+        return (lambda value: value if isinstance(value, kind) else kind._from_row(value)), None
     if issubclass(kind, Enum):
         return kind.__members__.__getitem__, None
     return _PLAIN[kind], kind()

@@ -35,9 +35,9 @@ class Party(Row):
     @property
     def who(self) -> str:
         """A human-readable description of the lock's owner."""
-        return self.who_with(NO_NAMES)
+        return self._who_with(NO_NAMES)
 
-    def who_with(self, nodes: Mapping[int, str]) -> str:
+    def _who_with(self, nodes: Mapping[int, str]) -> str:
         """The same with the names of nodes, which ``nodes`` has by their ids."""
         is_pin = self.mode is Mode.NL and not self.node and not self.fence
         if is_pin:
@@ -59,7 +59,7 @@ class Blocker(Row):
 
     _keys: ClassVar[Mapping[str, str]] = {"party": WHOLE_ROW}
 
-    def lines(self, indent: int) -> Iterator[str]:
+    def _lines(self, indent: int) -> Iterator[str]:
         """For people."""
         return _Tree(NO_NAMES).blocker(self, indent)
 
@@ -87,7 +87,7 @@ class Wait(Row):
         """Whether the request is in a lockspace that the caller may not open. If so, all fields are empty."""
         return not self.party.name
 
-    def lines(self, indent: int = 0) -> Iterator[str]:
+    def _lines(self, indent: int = 0) -> Iterator[str]:
         """For people."""
         return _Tree(NO_NAMES).wait(self, indent)
 
@@ -112,7 +112,7 @@ class Withheld(Row):
         """Return this record as a JSON-serializable dictionary, with ``reason`` under the key ``"for"``."""
         return {"for": self.reason, **{key: value for key, value in Row.to_json(self).items() if key != "reason"}}
 
-    def lines(self) -> Iterator[str]:
+    def _lines(self) -> Iterator[str]:
         """For people."""
         yield self.text
         yield f"  {self.remedy}"
@@ -138,9 +138,9 @@ class Why(Row):
     withheld: tuple[Withheld, ...]  #: The reasons for which the node is deferring replies.
 
     @classmethod
-    def from_answer(cls, row: Mapping[str, Any]) -> Why:
+    def _from_answer(cls, row: Mapping[str, Any]) -> Why:
         """Make one from the node's reply to ``why``."""
-        return cls.read(row)
+        return cls._read(row)
 
     def lines(self, nodes: Mapping[int, str] = NO_NAMES) -> Iterator[str]:
         """Yield the report as lines of human-readable text.
@@ -149,7 +149,7 @@ class Why(Row):
             nodes: Node names, keyed by node ID. Nodes that are not listed are shown by ID.
         """
         tree = _Tree(nodes)
-        yield from (line for each in self.withheld for line in each.lines())
+        yield from (line for each in self.withheld for line in each._lines())
         if self.untold:
             waits = "reply about this name is" if self.untold == 1 else "replies about this name are"
             yield f"{self.untold} {waits} delayed for this reason"
@@ -171,8 +171,8 @@ class Why(Row):
 def holders_text(why: Why, nodes: Mapping[int, str] = NO_NAMES) -> str:
     """Name the first holder of a lock or of a semaphore, and count the others. Empty if there is none."""
     permits = [each.party for wait in why.waits[:1] for each in wait.permit_holders]
-    held = [f"{one.who_with(nodes)} holds a permit" for one in permits] or [
-        f"{one.who_with(nodes)} holds {one.mode.name}" for one in why.held if one.mode not in (None, Mode.NL)
+    held = [f"{one._who_with(nodes)} holds a permit" for one in permits] or [
+        f"{one._who_with(nodes)} holds {one.mode.name}" for one in why.held if one.mode not in (None, Mode.NL)
     ]
     return f"{held[0]}, and {len(held) - 1} more" if len(held) > 1 else "".join(held)
 
@@ -201,7 +201,7 @@ class _Tree:
         held = f", holding {party.mode.name}" if party.mode is not None else ""
         rest = f" together with {len(wait.together) - 1} more" if len(wait.together) > 1 else ""
         name = as_word(name_text(party.name))
-        says = f"{party.who_with(self._nodes)} waits for {what} on {name}{rest}{held}, {wait.waited_s:.1f} s"
+        says = f"{party._who_with(self._nodes)} waits for {what} on {name}{rest}{held}, {wait.waited_s:.1f} s"
         if wait.again:
             says += " (see above)"
         if above := len(wait.by) - len(new):
@@ -215,16 +215,16 @@ class _Tree:
             yield "  " * (indent + 1) + f"and {wait.others} more"
 
     def _wait_for_permit(self, wait: Wait, semaphore: bytes, indent: int) -> Iterator[str]:
-        who, name = wait.party.who_with(self._nodes), as_word(name_text(semaphore))
+        who, name = wait.party._who_with(self._nodes), as_word(name_text(semaphore))
         yield "  " * indent + f"{who} waits for a permit of the semaphore {name}, {wait.waited_s:.1f} s"
         for holder in (each.party for each in wait.permit_holders):
             if indent or _lock(holder) not in self._blockers:
                 self._blockers.add(_lock(holder))
-                yield "  " * (indent + 1) + f"{holder.who_with(self._nodes)} holds a permit"
+                yield "  " * (indent + 1) + f"{holder._who_with(self._nodes)} holds a permit"
 
     def blocker(self, blocker: Blocker, indent: int) -> Iterator[str]:
         """Yield the line of a lock that is in the way, and below it what its owner waits for."""
-        party, who = blocker.party, blocker.party.who_with(self._nodes)
+        party, who = blocker.party, blocker.party._who_with(self._nodes)
         self._blockers.add(_lock(party))
         if blocker.how == "holds" and party.mode is not None:
             since = "" if party.held_s is None else f" for {party.held_s:.1f} s"

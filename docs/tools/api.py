@@ -11,33 +11,10 @@ from typing import Any
 import dlm
 import vsync
 from dlm.testing import clusters
-from dlm.types.rows import Row
 
 PACKAGES = (dlm, vsync, clusters)
 PUBLIC = {f"{each.__name__}.{name}": getattr(each, name) for each in PACKAGES for name in each.__all__}
 
-#: Members without an underscore that only the packages themselves use: of any class, or of one.
-INTERNAL = {
-    "abandon", "announce", "arrived", "attempt", "call", "connection",
-    "ended", "forget", "from_answer", "from_dict", "from_row", "gone", "has_events",
-    "kept_until", "lease_rest_s", "loss_error", "loss_now",
-    "on_close", "on_fork", "on_push", "remark_with", "send_buffer", "serial",
-    "start_leaving", "still_suspended", "take", "take_blocking", "wake", "who_with",
-    "ask_states", "ask_states_and_wait", "on_state_push", "has_lost_session", "redial", "reporter",
-    "vsync.Client.disconnect",
-    "dlm.CancelOnLost.start", "dlm.CancelOnLost.stop",
-    "dlm.Client.over", "dlm.Client.session", "dlm.Client.watch", "dlm.Flag.args",
-    "dlm.Held.lost_reason", "dlm.Passage.gate", "dlm.Passage.seat",
-    "dlm.Blocker.lines", "dlm.Wait.lines", "dlm.Withheld.lines", "vsync.ClusterConfig.former_keep",
-    "vsync.ClusterConfig.former_lease", "vsync.ClusterConfig.stored_peers", "vsync.Client.finish_sending",
-    "vsync.ClusterConfig.messages_per_visit", "vsync.ClusterConfig.admitted_in",
-    "vsync.Node.is_running", "vsync.Node.rejoins",
-    "vsync.Client.channel", "vsync.ClusterKey.derive", "vsync.ClusterKey.secret",
-    "vsync.Node.async_channel", "vsync.Node.channel", "vsync.TransportConfig.with_keys", "vsync.Group.report",
-    "vsync.ClusterConfig.settings", "vsync.ClusterConfig.with_settings", "vsync.TransportConfig.keys", "confirms",
-    "hold_until",
-    "dlm.Held.generation",
-}  # fmt: skip
 #: Classes that a program instantiates, as it does their asyncio counterparts. Other constructors are internal.
 CONSTRUCTED = {
     "dlm.Client", "dlm.FencedResource", "dlm.Lockspace", "dlm.testing.clusters.DaemonCluster",
@@ -71,14 +48,9 @@ def members(package: ModuleType, name: str) -> dict[str, Any]:
     found: dict[str, Any] = dict.fromkeys(getattr(kind, "__members__", ()))
     for base in own_bases(kind):
         assigned = re.findall(r"\bself\.(\w+)(?=(?:, self\.\w+)*(?:: .+)? = )", constructor_source(base))
-        for key in ["to_json"] if base is Row else [*inspect.get_annotations(base), *assigned, *vars(base)]:
+        for key in [*inspect.get_annotations(base), *assigned, *vars(base)]:
             value = vars(base).get(key)
             is_descriptor = isinstance(value, property | classmethod | staticmethod | partial)
             is_code = is_descriptor or inspect.isfunction(value)
             found.setdefault(key, value if is_code else None)
-    owner = f"{package.__name__}.{name.removeprefix('Async')}"
-    return {
-        key: value
-        for key, value in found.items()
-        if not (key.startswith("_") or key.endswith("_class") or {key, f"{owner}.{key}"} & INTERNAL)
-    }
+    return {key: value for key, value in found.items() if not key.startswith("_")}

@@ -21,7 +21,7 @@ from docs.tools.api import PUBLIC, constructor_source, members, own_bases
 _PUBLIC_NAMES = {it: name for name, it in PUBLIC.items() if isinstance(it, type)}
 #: How to show the classes that signatures have but no package exports. A protocol is shown as what programs pass.
 _OTHER_NAMES = {
-    **{name: name for name in ["ClientOptions", "LockOptions", "QuorumConfig", "Service", "Transport"]},
+    **{name: name for name in ["Channel", "ClientOptions", "LockOptions", "QuorumConfig", "Service", "Transport"]},
     **dict.fromkeys(["Embedded", "_Embedded", "HasAsyncChannel", "HasChannel"], "vsync.Node"),
     "Joins": "vsync.Client | vsync.Node",
     "SupportsFloat": "float",

@@ -27,7 +27,7 @@ def channel() -> FakeChannel:
 
 @pytest.fixture
 def locks(channel: FakeChannel) -> Iterator[dlm.Client]:
-    client = dlm.Client.over(channel, clock_us=lambda: channel.now)
+    client = dlm.Client._over(channel, clock_us=lambda: channel.now)
     yield client
     client.close()
 

@@ -81,7 +81,7 @@ class KeepStage(Stage):
 
     def program(self, node: int, remote: bool = False) -> Actor:
         program = Actor(self.programs, self.cluster[node], Random(len(self.programs.running)), remote=remote)
-        program.goes_to, program.client.connection.moves = node, True
+        program.goes_to, program.client._connection.moves = node, True
         self.programs.running[program] = []
         return program
 

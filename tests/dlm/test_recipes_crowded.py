@@ -108,11 +108,11 @@ def test_the_observers_of_a_session_share_a_poll_that_lists_no_candidate(crowd, 
             return await anext(changes)
 
     term, standby = crowd.bystander.election(name, "first").campaign(), three.client("c")
-    crowd.traffic.ignored.add(standby.connection)
+    crowd.traffic.ignored.add(standby._connection)
     assert standby.election(name).leader().identity == "first"
     claims, key = Claims(), f"{name}/leader".encode()
     for _ in range(SIZE):  # they never announce themselves, so only a poll reveals that the term is over
-        LockRequest(claims, LockHandle(standby.session, key, Mode.EX), FOREVER, apart=True)
+        LockRequest(claims, LockHandle(standby._latest_session, key, Mode.EX), FOREVER, apart=True)
     crowd.wait_until_queued(f"{name}/leader", SIZE)
     began = time.monotonic()
     crowd.start(blocking, asynchronous)
@@ -120,7 +120,7 @@ def test_the_observers_of_a_session_share_a_poll_that_lists_no_candidate(crowd, 
     assert {leader.identity for leader in ready} == {"first"}
     assert crowd.bystander.break_lock(f"{name}/leader", fence=term.fence)
     assert crowd.results() == [None] * SIZE
-    leases = (time.monotonic() - began) * 1e6 / standby.session.channel.welcome["lease_us"]
+    leases = (time.monotonic() - began) * 1e6 / standby._latest_session.channel.welcome["lease_us"]
     racing_threads = 10  # no mutex protects the decision who polls
     assert crowd.traffic.count("summary") <= crowd.sessions * (1 + 2 * leases) + racing_threads
     assert crowd.traffic.work() <= 4 * SIZE

@@ -250,7 +250,7 @@ class GroupMessages(Target):
     def _read(self, kind, data):
         Membership().on_push(kind, data)
         if kind == "view":
-            View.from_dict({"members": [], **data})
+            View._from_dict({"members": [], **data})
         elif kind not in ("claim", "denied"):  # only the library of 0.6.0 reads a claim
-            found = messages_of(data) if kind == "messages" else [Message.from_dict(data)]
+            found = messages_of(data) if kind == "messages" else [Message._from_dict(data)]
             assert all(type(message.data) is bytes for message in found)

@@ -115,7 +115,7 @@ class ConfigFiles(Target):
         core = Core(config, 1, [plugin.service(config)], None, 0, None)
         core.start(1)
         packb(core.status())
-        assert Settings.decode(config.settings.encode()) == config.settings  # other nodes can read both
+        assert Settings.decode(config._settings.encode()) == config._settings  # other nodes can read both
         NodeList.unpack(core.node_list.packed)
         return True
 

@@ -115,7 +115,7 @@ class SeedFiles(Target):
 
     def prepare(self):
         self.disk = disk.Disk(self.file("seeds").parent)
-        seeds = ["a:7410"], KEY.secret, 3, 5000, True, "n", ["b:7410"]
+        seeds = ["a:7410"], KEY._secret, 3, 5000, True, "n", ["b:7410"]
         self.seeds = [packb(seeds), packb((b"1", FOUNDING.row, False)), packb((b"", None, True))]
         self.sweep = _swept(self.seeds)
 

@@ -292,7 +292,7 @@ class Announcements(Target):
 
     def prepare(self):
         core = story().cluster.cores[1]
-        valid = core._commit_entry(), core.by_name["dlm"].announce(), packb((5, 6)), core.config.settings.encode()
+        valid = core._commit_entry(), core.by_name["dlm"].announce(), packb((5, 6)), core.config._settings.encode()
         valid += (Proposal(Word(2, (1, 2)), (3,)).encode(),)
         self.seeds = [bytes([number]) + each for number, each in enumerate(valid)]
         self.decoders = decode_payload, StateSummary.decode, LeaseReport.decode, Settings.decode, Proposal.decode

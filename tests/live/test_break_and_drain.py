@@ -30,7 +30,7 @@ vsync.ipc.socket_channel.POSSIBLE &= sys.argv[2] == "marks"
 async def main():
     async with dlm.AsyncClient(sys.argv[1]) as locks:
         held, other = await locks.acquire("stopped"), await locks.acquire("other")
-        print(locks.session.channel.shared is not None, flush=True)
+        print(locks._latest_session.channel.shared is not None, flush=True)
         os.kill(os.getpid(), signal.SIGSTOP)
         print(held.valid, other.valid, await other.wait_valid(60), held.lost.reason)
 asyncio.run(main())

@@ -257,7 +257,7 @@ def test_steps_of_a_message_among_many() -> None:
 def client_pairs(count: int, cache: bool) -> Callable[[], None]:
     """So many pairs of a program, at its side of the session."""
     channel = CachingChannel()
-    locks = dlm.Client.over(channel, clock_us=lambda: channel.now)
+    locks = dlm.Client._over(channel, clock_us=lambda: channel.now)
 
     def act() -> None:
         for _ in range(count):
@@ -278,7 +278,7 @@ def test_steps_of_a_pair_of_a_lock_that_is_kept() -> None:
 def test_a_block_that_has_seen_no_suspension_pays_no_step_for_the_rule_of_looks() -> None:
     """A call that looks for unfinished work would cost each block a tenth of the time of a cached lock."""
     channel = CachingChannel()
-    locks, called = dlm.Client.over(channel, clock_us=lambda: channel.now), set()
+    locks, called = dlm.Client._over(channel, clock_us=lambda: channel.now), set()
 
     def blocks() -> None:
         for _ in range(100):
@@ -288,12 +288,12 @@ def test_a_block_that_has_seen_no_suspension_pays_no_step_for_the_rule_of_looks(
     blocks()
     assert 5 < steps(blocks, called.add) / 100 <= 60
     assert "release" in called
-    assert called.isdisjoint({"_interruption", "_is_doubted", "_is_undecided", "loss_now"})
+    assert called.isdisjoint({"_interruption", "_is_doubted", "_is_undecided", "loss_now", "_loss_now"})
 
 
 def test_steps_of_a_message_in_the_program() -> None:
     """Sent among many, and taken among many."""
-    group = SimpleNamespace(send_buffer=SendBuffer(lambda batch, order, on_reply: None))
+    group = SimpleNamespace(_send_buffer=SendBuffer(lambda batch, order, on_reply: None))
 
     def send() -> None:
         for _ in range(500):

@@ -87,7 +87,7 @@ def test_the_heir_of_a_killed_node_waits_for_its_lease_and_no_longer(cluster: Li
     with dlm.connect(cluster["a"].url) as locks:
         held = locks.acquire("x", timeout=20)
         heir = Heir(cluster, "b", "x")
-        deadline = locks.session.lease()[1]
+        deadline = locks._latest_session.lease()[1]
         began = boot_us()
         cluster.kill("a")
         spent = heir.spent_us(began)
@@ -102,7 +102,7 @@ def test_with_stable_answers_only_what_the_dead_node_had_waits_for_its_lease(sta
     with dlm.connect(stable["a"].url) as locks:
         held = locks.acquire("held", timeout=20)
         heir = Heir(stable, "b", "held")
-        deadline = locks.session.lease()[1]
+        deadline = locks._latest_session.lease()[1]
         began = boot_us()
         stable.kill("a")
         others = [Heir(stable, node, f"free/{node}", waits=False) for node in ("b", "c")]

@@ -35,7 +35,7 @@ def cluster():
         kept = [a.acquire(name, timeout=60) for name in (LONG, "z")]
         for count, (locks, name) in enumerate([(c, "z")] + [(b, LONG)] * 8, 1):
             args = {"space": LONG, "name": name, "mode": 5, "h": 1000 + count, "owner": count}
-            locks.session.channel.start("dlm", "lock", args)
+            locks._latest_session.channel.start("dlm", "lock", args)
             until(lambda n=count: sum(len(info.waiters) for info in a.ls()) == n, "the waiter")
         kept.append(stack.enter_context(vsync.connect(cluster["a"].url, LONG)).join(LONG))
         yield cluster

@@ -108,9 +108,9 @@ def test_nobody_has_a_majority_and_all_come_back(net: NetnsCluster) -> None:
         for name in net.names:
             net.network.mend(name)
         net.wait_view("abc", 30)
-        until(lambda: held.valid or held.lost_reason, "what becomes of the lock")
+        until(lambda: held.valid or held._lost_reason, "what becomes of the lock")
         # Lost only if the two others found each other first: they were a majority without b.
-        assert held.valid or "evicted" in str(held.lost_reason)
+        assert held.valid or "evicted" in str(held._lost_reason)
         assert held.fence == fence
     works(net)
 

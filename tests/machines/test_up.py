@@ -153,5 +153,5 @@ def test_the_secret_is_in_no_output_and_does_not_cross_the_network(rig):
         places |= {each.name: archive.extractfile(each).read() for each in archive}
     assert b"seeds.vsync.invalid" in places["network"]  # the capture has the handshakes
     for name, data in places.items():
-        for secret in text.encode(), bytes.fromhex(text), key.secret, seeker_secret(key):
+        for secret in text.encode(), bytes.fromhex(text), key._secret, seeker_secret(key):
             assert not any(form in data for form in forms(secret)), name

@@ -240,7 +240,7 @@ def test_no_key_is_in_a_recording_a_log_a_report_or_a_status(hosts):
     hosts("a", "clients", "add", "web", "--user", "1234")
     hosts("b", "keys", "rotate")
     after = Folder(hosts.folder / "a/state").read().store
-    raw = [before.keys.key.secret, after.keys.key.secret, Invitation.parse(invitation).secret]
+    raw = [before.keys.key._secret, after.keys.key._secret, Invitation.parse(invitation).secret]
     pems = after.node_pem, (hosts.folder / "web.key").read_text()
     secrets = [*raw, *(each.hex().encode() for each in raw), *(base64.b64encode(each)[:20] for each in raw)]
     secrets += [invitation[12:50].encode(), *(pem.split("KEY-----")[1].split()[0].encode() for pem in pems)]

@@ -42,9 +42,9 @@ async def test_overdue_locks_are_resumed_with_their_tokens_and_watermarks(hosts)
             if space != "default":
                 if os.geteuid() != 0:  # only root may open it
                     continue
-                await client.call("space_open", {"space": space})
+                await client._call("space_open", {"space": space})
             args = {"space": space, "name": name, "h": h, "secret": bytes.fromhex(secret), "move": 1}
-            reply = await client.call("resume", args)
+            reply = await client._call("resume", args)
             assert reply["fence"] == fence
             assert (fence > reply["watermark"]) == (name != "sample/below")
             assert reply.get("ticket_only", False) == (name == "sample/ticket")

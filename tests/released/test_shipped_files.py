@@ -31,7 +31,8 @@ assert load_services(cluster)  # they check their own tables
 nodes = [(peer.node, peer.name, peer.addresses, peer.votes) for peer in cluster.peers]
 tables = {name: table for name, table in cluster.sections.items() if name != "remote"}
 found = {"name": cluster.cluster, "transport": file.transport.kind, "nodes": nodes, "tables": tables}
-print(json.dumps(found | cluster.settings.by_key()))
+settings = getattr(cluster, "settings", None) or cluster._settings  # 0.6.0 has no underscore
+print(json.dumps(found | settings.by_key()))
 """
 
 

@@ -46,7 +46,7 @@ def renews_during(held, step):
 
 
 def outlasts(held, until_us):
-    until(lambda: held.check() or held.hold_until() > until_us, "the renewals")
+    until(lambda: held.check() or held._hold_until() > until_us, "the renewals")
 
 
 def is_refused(held):
@@ -73,7 +73,7 @@ def test_a_holder_at_a_new_node_renews_while_the_others_are_upgraded(fresh, old,
     start(fresh, {"a": today, "b": old, "c": old})
     with client(fresh, "a") as locks, client(fresh, "c") as others:
         held = locks.acquire("r", max_hold=HOLD_S)
-        rival, first_end = rival_of(held, others), held.hold_until()
+        rival, first_end = rival_of(held, others), held._hold_until()
 
         def upgrade():
             replace(fresh, "a", today)  # the old nodes park the lock
@@ -90,7 +90,7 @@ def test_a_renewed_lock_that_returns_to_an_old_node_keeps_its_confirmed_limit(fr
     found(fresh, today, keep_ms=20_000)
     with client(fresh, "a") as locks, client(fresh, "c") as others:
         held = locks.acquire("r", max_hold=HOLD_S)
-        rival, first_end = rival_of(held, others), held.hold_until()
+        rival, first_end = rival_of(held, others), held._hold_until()
         renews_during(held, lambda: outlasts(held, first_end + 0.5e6 * HOLD_S))
         replace(fresh, "a", old)
         assert held.wait_valid(LIMIT_S)

@@ -112,15 +112,3 @@ def test_every_rule_of_the_source_has_a_meaning_and_no_other():
     nodes = (node for path in files for node in ast.walk(ast.parse(path.read_text())))
     texts = {node.value for node in nodes if isinstance(node, ast.Constant) and isinstance(node.value, str)}
     assert {text for text in texts if re.fullmatch(r"[A-Z]\d+[a-z]?", text)} == set(RULES)
-
-
-def test_what_is_left_out_as_internal_exists(monkeypatch):
-    internal = api.INTERNAL
-    monkeypatch.setattr(api, "INTERNAL", set())
-    found = set()
-    for package in api.PACKAGES:
-        for name in package.__all__:
-            if isinstance(getattr(package, name), type):
-                for key in api.members(package, name):
-                    found |= {key, f"{package.__name__}.{name.removeprefix('Async')}.{key}"}
-    assert internal - found == set()

@@ -268,13 +268,13 @@ def test_a_drain_waits_for_no_member_and_no_group(at, locks):
     former.create_group(b"empty")
     former.stop()
     try:
-        until(lambda: not run(locks.session.call("drain", {"on": True}))["held"])
+        until(lambda: not run(locks._latest_session.call("drain", {"on": True}))["held"])
         with pytest.raises(tooz.ToozConnectionError, match="draining"):
             a.get_lock(b"x").acquire(False)
         a.leave_group(b"g").get()
         assert members(a) == {}
     finally:
-        run(locks.session.call("drain", {"on": False}))
+        run(locks._latest_session.call("drain", {"on": False}))
 
 
 # -- failures

@@ -40,7 +40,7 @@ class ClusterView:
     reason: str  #: Why the view changed.
 
     @classmethod
-    def from_dict(cls, data: Mapping[str, Any]) -> Self:
+    def _from_dict(cls, data: Mapping[str, Any]) -> Self:
         """Read what a daemon sends. Raises ``KeyError`` if something is missing."""
 
         def lives(key: str) -> tuple[NodeLife, ...]:
@@ -72,7 +72,7 @@ class Process:
     data: bytes | None = None  #: The data that the member passed to :meth:`vsync.Client.join`, or ``None``.
 
     @classmethod
-    def from_dict(cls, data: Mapping[str, Any]) -> Self:
+    def _from_dict(cls, data: Mapping[str, Any]) -> Self:
         """Read what a daemon sends."""
         optional = data.get("pid", 0), data.get("reason", ""), data.get("data")
         return cls(data["node"], data["session"], data["name"], *optional)
@@ -112,11 +112,11 @@ class View:
     parts: tuple[Part, ...] = ()  #: In the regular view after a cluster change, the members grouped by origin.
 
     @classmethod
-    def from_dict(cls, data: Mapping[str, Any], members: tuple[Process, ...] | None = None) -> Self:
+    def _from_dict(cls, data: Mapping[str, Any], members: tuple[Process, ...] | None = None) -> Self:
         """Read what a daemon sends. ``members``: in place of those that it has named."""
 
         def processes(key: str) -> tuple[Process, ...]:
-            return tuple(Process.from_dict(p) for p in data[key])
+            return tuple(Process._from_dict(p) for p in data[key])
 
         ring = data.get("view") or {}
         members = processes("members") if members is None else members
@@ -151,9 +151,9 @@ class Message(NamedTuple):
     data: bytes  #: The contents of the message.
 
     @classmethod
-    def from_dict(cls, data: Mapping[str, Any]) -> Message:
+    def _from_dict(cls, data: Mapping[str, Any]) -> Message:
         """Read what a daemon sends."""
-        return cls(data["group"], Process.from_dict(data["sender"]), data["seq"], data["data"])
+        return cls(data["group"], Process._from_dict(data["sender"]), data["seq"], data["data"])
 
 
 class StateEvent(NamedTuple):
@@ -176,7 +176,7 @@ def batch_of(data: Mapping[str, Any]) -> list[bytes]:
 
 def messages_of(data: Mapping[str, Any], batch: list[bytes] | None = None) -> Iterator[Message]:
     """Return those messages. Each is made when it is asked for. ``batch``: the result of ``batch_of``, if known."""
-    group, sender, seq = data["group"], Process.from_dict(data["sender"]), data["seq"]
+    group, sender, seq = data["group"], Process._from_dict(data["sender"]), data["seq"]
     batch = batch_of(data) if batch is None else batch
     make = tuple.__new__  # the constructor of a named tuple takes twice as long
     return (make(Message, (group, sender, f"{seq}.{number}", each)) for number, each in enumerate(batch))

@@ -62,10 +62,10 @@ class Group(Membership):
         if timeout is not None:
             timeout = seconds_to_wait(timeout)
         if not wait:
-            self.send_buffer.add(data, order, timeout)
+            self._send_buffer.add(data, order, timeout)
             return
-        self.send_buffer.check_size(data)
-        self.send_buffer.flush(timeout)
+        self._send_buffer.check_size(data)
+        self._send_buffer.flush(timeout)
         try:
             self._channel.call("group", "send", self._send_args(data, order), timeout)
         except RequestFailed as error:
@@ -96,7 +96,7 @@ class Group(Membership):
                 that error. See :meth:`~vsync.Group.send` for the subclasses.
         """
         try:
-            self.send_buffer.finish(None)
+            self._send_buffer.finish(None)
         except VsyncError:
             self._leave()
             raise
@@ -120,7 +120,7 @@ class Group(Membership):
         for message in self._batch:
             return message
         try:
-            while not isinstance(event := self.take(None), Message | View):
+            while not isinstance(event := self._take(None), Message | View):
                 pass
         except Ended:
             raise StopIteration from None

@@ -35,17 +35,17 @@ class ViewChange:
         if self._view is None:
             before = self._before
             members = None if before is None else _changed(before.view().members, self._data)
-            self._view = View.from_dict(self._data, members)
+            self._view = View._from_dict(self._data, members)
         self._before = None
         return self._view
 
 
 def _changed(before: tuple[Process, ...], change: Mapping[str, Any]) -> tuple[Process, ...]:
     members = list(before)
-    for process in map(Process.from_dict, change["left"]):
+    for process in map(Process._from_dict, change["left"]):
         del members[bisect_left(members, _ORDER(process), key=_ORDER)]
     for row in change["joined"]:
-        insort(members, Process.from_dict({**row, "reason": ""}), key=_ORDER)
+        insort(members, Process._from_dict({**row, "reason": ""}), key=_ORDER)
     return tuple(members)
 
 
@@ -67,7 +67,7 @@ class Inbox:
     def __init__(self, name: str) -> None:
         self.name = name  #: The name of the group.
         self.view: View | None = None  #: The view that was read most recently, or ``None`` before the first.
-        self.arrived = Signal()
+        self._arrived = Signal()
         self._events: SimpleQueue[tuple[Queued, int]] = SimpleQueue()  #: each with ``_added`` as of its arrival
         self._added = self._taken = 0  #: bytes. The session's reader writes the first, and the program the second
         self._has_overflowed = False
@@ -75,7 +75,7 @@ class Inbox:
         self._last: ViewChange | None = None
         self._over: VsyncError | None = None
 
-    def on_push(self, kind: str, data: Mapping[str, Any]) -> None:
+    def _on_push(self, kind: str, data: Mapping[str, Any]) -> None:
         """For the session: a view, or the end of the permission."""
         if self._has_overflowed:
             return
@@ -86,24 +86,24 @@ class Inbox:
             processes = len(data.get("members", ())) + len(data["joined"]) + len(data["left"])
             self._put(self._last, EVENT_BYTES * (1 + processes))
 
-    def on_close(self, reason: str) -> None:
+    def _on_close(self, reason: str) -> None:
         """For the session: it is over."""
         self._put(NotConnected(reason))
 
-    def on_fork(self, error: VsyncError) -> None:
+    def _on_fork(self, error: VsyncError) -> None:
         """For the session: this is a forked child, where no event will come. Unread ones are the parent's."""
         self._batch, self._over = iter(()), error
 
-    def has_events(self) -> bool:
+    def _has_events(self) -> bool:
         """True if ``take`` would not wait, unless messages of a batch are all that is left."""
         return not self._events.empty() or self._over is not None
 
-    def wake(self) -> None:
+    def _wake(self) -> None:
         """Let ``take`` return soon, with or without an event."""
         if self._events.empty():
             self._put(None)
 
-    def take(self, timeout: float | None) -> View | Message | StateEvent | None:
+    def _take(self, timeout: float | None) -> View | Message | StateEvent | None:
         """Return the next event; ``None`` after ``timeout`` seconds or ``wake``. Raises the stream's end."""
         for message in self._batch:
             return message
@@ -111,7 +111,7 @@ class Inbox:
             raise self._over
         # The queue's own wait can postpone a signal handler. In Python 3.11 a slow handler also voids its timeout.
         if timeout != 0 and self._events.empty():
-            wait_until(self.has_events, timeout, self.arrived)
+            wait_until(self._has_events, timeout, self._arrived)
         try:
             event, self._taken = self._events.get_nowait()
         except Empty:
@@ -124,7 +124,7 @@ class Inbox:
         if isinstance(event, VsyncError):
             self._over = event
             self._events.put((event, self._taken))  # another thread may wait, too
-            self.arrived.notify()
+            self._arrived.notify()
             self._end_was_read()
             raise event
         self._batch = event
@@ -134,7 +134,7 @@ class Inbox:
         """Wait for an event that is meant for programs."""
         seconds = seconds_to_wait(timeout)
         limit = None if seconds is None else time.monotonic() + seconds
-        while not isinstance(event := self.take(seconds), Message | View):
+        while not isinstance(event := self._take(seconds), Message | View):
             seconds = None if limit is None else max(limit - time.monotonic(), 0)
             if seconds == 0 and self._events.empty():
                 raise self._timed_out(timeout)
@@ -150,8 +150,8 @@ class Inbox:
             else:
                 self._added += size
         self._events.put((event, self._added))
-        if self.arrived.listeners:
-            self.arrived.notify()
+        if self._arrived.listeners:
+            self._arrived.notify()
 
     def _overflow(self) -> RequestFailed:
         """Accept no further event, because the stream must have no gap. Return the error that ends it."""

@@ -24,18 +24,18 @@ MESSAGE_BYTES = 50  #: counted for each unread message besides its contents
 class Membership(Inbox):
     """What has come in a group, and what is on its way there."""
 
-    gone: Reply | None = None  #: after an interrupted join or an overflow: comes when it has left
+    _gone: Reply | None = None  #: after an interrupted join or an overflow: comes when it has left
     me: Process  #: This member, as it appears in :attr:`vsync.View.members` and :attr:`vsync.Message.sender`.
-    confirms = False  #: a replica tells of each write itself, so the end of the session need not
+    _confirms = False  #: a replica tells of each write itself, so the end of the session need not
     _receives = True
 
     def __init__(self, channel: Channel, name: str, left: Callable[[Membership], None]) -> None:
         """For the session, which joins it and is told when it was ``left``."""
         super().__init__(name)
-        self.send_buffer = SendBuffer(self._transmit)
+        self._send_buffer = SendBuffer(self._transmit)
         self._channel = channel
         self._left = left
-        self.reporter: Callable[[], bytes] | None = None  #: describes a replica for ``vsync groups``
+        self._reporter: Callable[[], bytes] | None = None  #: describes a replica for ``vsync groups``
         self._is_left = False  #: the session may have joined the same name again
         self._data: dict[tuple[int, int], bytes] = {}  #: of the members by node and session; only views bring it
 
@@ -44,11 +44,11 @@ class Membership(Inbox):
         self._receives = False
         self._over = RequestFailed("invalid", f"{self.name!r} was joined with receive=False, so it has no events")
 
-    def has_lost_session(self) -> bool:
+    def _has_lost_session(self) -> bool:
         """For replicas: true once the session has ended, even if events are still unread."""
         return self._channel.end_reason is not None
 
-    def on_push(self, kind: str, data: Mapping[str, Any]) -> None:
+    def _on_push(self, kind: str, data: Mapping[str, Any]) -> None:
         """For the session: an event of this group."""
         if self._has_overflowed or not (self._receives or kind in ("view", "denied")):
             return
@@ -58,9 +58,9 @@ class Membership(Inbox):
             batch = batch_of(data)
             self._put(messages_of(data, batch), _size_of(batch))
         elif kind == "message":
-            self._put(Message.from_dict(data), _size_of((data["data"],)))
+            self._put(Message._from_dict(data), _size_of((data["data"],)))
         elif kind == "survey":
-            self.report()
+            self._report()
         elif kind == "view" and not self._receives:
             self._note_members(data)
             self._last = ViewChange(data, self._last)
@@ -69,21 +69,21 @@ class Membership(Inbox):
             if kind == "view":
                 self._note_members(data)
             elif kind == "denied":
-                self.send_buffer.end(NotMember(data["message"]))
-            super().on_push(kind, data)
+                self._send_buffer.end(NotMember(data["message"]))
+            super()._on_push(kind, data)
 
-    def on_close(self, reason: str) -> None:
+    def _on_close(self, reason: str) -> None:
         """For the session: it is over."""
-        self.send_buffer.end(NotConnected(reason))
-        super().on_close(reason)
+        self._send_buffer.end(NotConnected(reason))
+        super()._on_close(reason)
 
-    def on_fork(self, error: VsyncError) -> None:
+    def _on_fork(self, error: VsyncError) -> None:
         """For the session: what is on its way is the parent's."""
-        self.send_buffer = SendBuffer(self._transmit)
-        self.send_buffer.end(error)
-        super().on_fork(error)
+        self._send_buffer = SendBuffer(self._transmit)
+        self._send_buffer.end(error)
+        super()._on_fork(error)
 
-    def ask_states(self, verb: str, args: Mapping[str, Any], on_reply: OnReply) -> None:
+    def _ask_states(self, verb: str, args: Mapping[str, Any], on_reply: OnReply) -> None:
         """For replicas: ask about the state of this name. The reply is an event, in its place among the pushes."""
 
         def replied(result: object, error: Exception | None) -> None:
@@ -91,7 +91,7 @@ class Membership(Inbox):
 
         self._channel.request("states", verb, {"group": self.name, **args}, replied)
 
-    def ask_states_and_wait(self, verb: str, reply: Reply, seconds: float) -> None:
+    def _ask_states_and_wait(self, verb: str, reply: Reply, seconds: float) -> None:
         """For replicas in threads: ask, and wait for the reply in this thread."""
         if isinstance(self._channel, SocketChannel):
             self._channel.exchange("states", verb, {"group": self.name}, reply, seconds)
@@ -100,20 +100,20 @@ class Membership(Inbox):
         if not reply.settled and not reply.is_overdue:
             self._channel.wait_for(reply, seconds)
 
-    def on_state_push(self, kind: str, data: Mapping[str, Any]) -> None:
+    def _on_state_push(self, kind: str, data: Mapping[str, Any]) -> None:
         """For the session. The node sends only so much before the replica asks for more."""
         if self._receives:
             self._put(StateEvent(kind, data))
 
-    def report(self) -> None:
+    def _report(self) -> None:
         """For replicas: tell the node what ``reporter`` returns."""
-        if self.reporter is not None:
+        if self._reporter is not None:
             with contextlib.suppress(NotConnected):
-                self._channel.post("group", "report", {"group": self.name, "data": self.reporter()})
+                self._channel.post("group", "report", {"group": self.name, "data": self._reporter()})
 
-    def start_leaving(self) -> Reply:
+    def _start_leaving(self) -> Reply:
         """Leave when all messages have been accepted. Return the reply that tells of it."""
-        buffer, left = self.send_buffer, Reply()
+        buffer, left = self._send_buffer, Reply()
         turns = itertools.count()  # two threads may find the buffer idle
 
         def answered(_: object, error: Exception | None) -> None:
@@ -141,7 +141,7 @@ class Membership(Inbox):
 
     def _note_members(self, view: Mapping[str, Any]) -> None:
         if self._last is None and view["joined"]:
-            self.me = Process.from_dict({**view["joined"][0], "reason": ""})
+            self.me = Process._from_dict({**view["joined"][0], "reason": ""})
         if "members" in view:
             self._data = {}
         for process in view["left"]:
@@ -162,7 +162,7 @@ class Membership(Inbox):
         return {"group": self.name, "data": data, "wait": True, "order": order, "primary": primary}
 
     def _stop_sending(self) -> None:
-        self.send_buffer.end(NotMember(f"this session has left {self.name!r}"))
+        self._send_buffer.end(NotMember(f"this session has left {self.name!r}"))
 
     def _has_left(self, error: Exception | None) -> None:
         """The reply to ``leave`` has come."""
@@ -177,9 +177,9 @@ class Membership(Inbox):
     def _overflow(self) -> RequestFailed:
         """The others must not take a member for present that misses their messages."""
         error = super()._overflow()
-        self.send_buffer.end(NotMember(error.message))
-        self.gone = Reply()
-        self._ask_to_leave(self.gone)
+        self._send_buffer.end(NotMember(error.message))
+        self._gone = Reply()
+        self._ask_to_leave(self._gone)
         return error
 
     def _ask_to_leave(self, gone: Reply) -> None:
@@ -197,7 +197,7 @@ class Membership(Inbox):
         return "it is no longer a member. Read the events faster, or join with receive=False if you only send"
 
     def _end_was_read(self) -> None:
-        self.send_buffer.dropped = False
+        self._send_buffer.dropped = False
 
 
 def _size_of(messages: Sequence[bytes]) -> int:

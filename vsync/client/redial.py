@@ -34,9 +34,9 @@ class EmbeddedNode(Protocol):
 
     def channel(self, name: str = ...) -> Channel: ...
 
-    async def async_channel(self, name: str = ...) -> LoopChannel: ...
+    async def _async_channel(self, name: str = ...) -> LoopChannel: ...
 
-    def is_running(self) -> bool: ...
+    def _is_running(self) -> bool: ...
 
 
 class Redial(ABC):
@@ -63,7 +63,7 @@ class Redial(ABC):
 
     def has_stopped(self) -> bool:
         """True if there will never be another session. A daemon may always come back."""
-        return self.target is None or (not isinstance(self.target, str) and not self.target.is_running())
+        return self.target is None or (not isinstance(self.target, str) and not self.target._is_running())
 
     def was_stopped(self) -> bool:
         """True if the program has stopped its embedded node, which has not failed."""

@@ -152,7 +152,7 @@ def check_declared(file: str, may_found: bool) -> None:
     root, cluster = _root(file), load_site(file).cluster
     shared = _shared(root, SharedSettings(), True) if may_found else SharedSettings()
     config = ClusterConfig(cluster, _NEW_NODE.node, (_NEW_NODE,), sections=_sections(root))
-    load_services(replace(config.with_settings(shared), stored_peers=True))
+    load_services(replace(config._with_settings(shared), _stored_peers=True))
 
 
 def refuse_client_keys(file: str) -> None:
@@ -186,7 +186,7 @@ def load_keys(file: str) -> Keys:
         raise ConfigError(f"{file}: cannot be reloaded because it is not a regular file; pass one with --config")
     cluster = _root(file).table("cluster", required=True)
     cluster.know("name")
-    keys = _transport(cluster, any_owner=False).keys
+    keys = _transport(cluster, any_owner=False)._keys
     cluster.end()
     return keys
 
@@ -282,7 +282,7 @@ def _settings(
     root.end()
     config = ClusterConfig(name, me.node, peers, timing, history=daemon.history, quorum=quorum, sections=sections)
     admitted_in = (stored and stored.node_list.added_in(stored.node)) or 0
-    config = replace(config, stored_peers=joined is not None, answer=answer, admitted_in=admitted_in, unset=unset)
+    config = replace(config, _stored_peers=joined is not None, answer=answer, _admitted_in=admitted_in, unset=unset)
     transport = replace(transport, listen=listen)
     try:
         check_addresses(config, transport)
@@ -369,7 +369,7 @@ def _transport(table: Section, any_owner: bool, stored: Keys | None = None) -> T
     mtu = _mtu(table)
     files = _key_files(table)
     keys = stored or _read_keys(table, files, any_owner)
-    return TransportConfig(kind, mtu=mtu, file=str(Path(table.file).absolute())).with_keys(keys)
+    return TransportConfig(kind, mtu=mtu, file=str(Path(table.file).absolute()))._with_keys(keys)
 
 
 def _mtu(table: Section) -> int:

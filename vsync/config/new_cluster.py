@@ -44,7 +44,7 @@ def keep_at_start(
     remembers_cluster = record is not None and StateRecord.decode(record).last_primary.seq > 0
     is_single = len(config.peers) == 1
     # A host that founds a cluster by its seeds has stored a keep time already, but may declare a longer one.
-    is_founded_now = is_single and config.stored_peers and not stored_keep
+    is_founded_now = is_single and config._stored_peers and not stored_keep
     keeps_nothing = is_single and not has_disk
     if declared_new or remembers_cluster or is_founded_now or keeps_nothing:
         return stored_keep

@@ -39,9 +39,9 @@ def as_stored(settings: Settings, keys: Container[str], node_list: NodeList) -> 
 
 def reports(file: ClusterConfig, node_list: NodeList) -> dict[int, bytes]:
     """Return the announcements of a member with this configuration."""
-    said = as_stored(file.settings, file.unset or (), node_list).reports()
+    said = as_stored(file._settings, file.unset or (), node_list).reports()
     if file.unset:
-        values = file.settings.by_key()
+        values = file._settings.by_key()
         said[FILE_DEFAULTS] = msgpack.packb([values[key] if key in file.unset else None for key in _KEYS])
     return said
 

@@ -87,13 +87,13 @@ class _LoopRuntime(ProcessRuntime):
                 timer.cancel()
 
     async def take(self, inbox: Inbox, timeout: float | None) -> Event | None:
-        if self._is_drained and not inbox.has_events():
-            await self.wait(inbox.has_events, timeout, inbox.arrived)
+        if self._is_drained and not inbox._has_events():
+            await self.wait(inbox._has_events, timeout, inbox._arrived)
             self._turn_ends = self.now() + TURN_S
         elif self.now() >= self._turn_ends:
             await asyncio.sleep(0)
             self._turn_ends = self.now() + TURN_S
-        event = inbox.take(0)
+        event = inbox._take(0)
         self._is_drained = event is None
         return event
 
@@ -142,11 +142,11 @@ class AsyncReplica(BaseReplica):
             group = await client.join(self.name, options.data, permissions=options.permissions)
         except BaseException:
             if owned:
-                client.disconnect()
+                client._disconnect()
             raise
-        self._running = driver = Driver(runtime, group, client.redial, options)
+        self._running = driver = Driver(runtime, group, client._redial, options)
         if owned:
-            driver.ended.then(client.disconnect)
+            driver.ended.then(client._disconnect)
         runtime.spawn(driver.run())
         runtime.tasks[0].add_done_callback(partial(_stop_if_never_started, driver))
         return self

@@ -91,7 +91,7 @@ class Link:
     def tell_others(self, *fields: object) -> None:
         """Send a message to the members. It is only a hint, so it is not stored, and may be lost."""
         with suppress(NotMember):  # it is leaving
-            self.group.send_buffer.put(msgpack.packb(fields), "agreed")
+            self.group._send_buffer.put(msgpack.packb(fields), "agreed")
 
     def reached(self, deadline: float) -> bool:
         """Return whether the deadline has come. If not, the member will act again when it does."""
@@ -124,7 +124,7 @@ class Asker:
     ) -> None:  # fmt: skip
         """Send a request. Without ``on_refusal``, one that is not merely a delay ends the member."""
         self._asked, self._turn = object(), self._link.turn
-        self._link.group.ask_states(verb, args, partial(self._answered, self._asked, on_result, on_refusal))
+        self._link.group._ask_states(verb, args, partial(self._answered, self._asked, on_result, on_refusal))
 
     def cancel(self) -> None:
         """Ignore the answer."""

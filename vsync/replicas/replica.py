@@ -60,7 +60,7 @@ class _ThreadRuntime(ProcessRuntime):
         return wait_until(ready, timeout, signal)
 
     async def take(self, inbox: Inbox, timeout: float | None) -> Event | None:
-        return inbox.take(timeout)
+        return inbox._take(timeout)
 
 
 def _run_quietly(flow: Coroutine[Any, Any, object]) -> None:
@@ -134,7 +134,7 @@ class Replica(BaseReplica):
         super().__init__(name, Machine(apply, save, load), permissions, reconnect, version, snapshot)
         options = self._options()
         group = node.join(name, options.data, permissions=permissions)
-        redial = getattr(node, "redial", None) or ThreadRedial(node, None, group._channel)
+        redial = getattr(node, "_redial", None) or ThreadRedial(node, None, group._channel)
         self._runtime = runtime = _ThreadRuntime()
         self._running = Driver(runtime, group, redial, options)
         runtime.spawn(self._driver.run())

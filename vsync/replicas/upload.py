@@ -68,7 +68,7 @@ class Upload:
         """Give up, and let the nodes free what they have of it."""
         self.is_over, self.error = True, cause
         if getattr(cause, "code", "") not in CONTENDED:
-            self._link.group.ask_states("abandon", {"upload": self._name}, lambda *_: None)
+            self._link.group._ask_states("abandon", {"upload": self._name}, lambda *_: None)
 
     def _take_piece(self) -> None:
         if self._pieces is None:

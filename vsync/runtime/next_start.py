@@ -63,6 +63,6 @@ class NextStart:
             return {"start_fails": True}
         changed = needs_restart(started, now)
         changes = [(one_line(", ".join(keys))[:KEYS_SHOWN], how) for how, keys in changed.items()]
-        if self._keys is not None and not now.managed and self._keys() != now.transport.keys:
+        if self._keys is not None and not now.managed and self._keys() != now.transport._keys:
             changes.append(("the cluster keys", "vsync keys reload"))
         return {"not_applied": changes} if changes else {}

@@ -258,7 +258,7 @@ class Node:
             running.stop(graceful)
 
     def _finish_sending(self) -> None:
-        senders = [client for client in self._joined.copy() if client.finish_sending()]
+        senders = [client for client in self._joined.copy() if client._finish_sending()]
         try:
             for client in senders[:1]:
                 client.channel.call("group", "flush", {}, FINISH_S)
@@ -289,22 +289,32 @@ class Node:
         """
         return self._own is None or self._own.wait(seconds_to_wait(timeout))
 
-    def is_running(self) -> bool:
+    def _is_running(self) -> bool:
         """For clients: true if the node has been started, has not failed, and is not stopping."""
         running = self._own
         return running is not None and not (self._stopping or running.failure or running.wait(0))
 
-    def rejoins(self) -> bool:
+    def _rejoins(self) -> bool:
         """For clients: true if the node is running, and joins its cluster again after a removal."""
-        return self._seeded is not None and self.is_running()
+        return self._seeded is not None and self._is_running()
 
     def channel(self, name: str = "embedded") -> Channel:
-        """Open a session with this node. Raises ``NotConnected`` when it is not running."""
+        """Open a session with this node, for calls to a service of your own.
+
+        Args:
+            name: The name of the session.
+
+        Returns:
+            A channel with ``call(service, verb, args)``, ``on_push(service, handler)`` and ``close()``.
+
+        Raises:
+            NotConnected: The node is not running.
+        """
         return self._started().channel(name)
 
-    async def async_channel(self, name: str = "embedded") -> LoopChannel:
+    async def _async_channel(self, name: str = "embedded") -> LoopChannel:
         """As ``channel``, for the running event loop. It needs no thread, and is used in that loop only."""
-        return await self._started().async_channel(name)
+        return await self._started()._async_channel(name)
 
     def status(self) -> dict[str, Any]:
         """Return the node's status, in the format of ``vsync status --json``.

@@ -113,7 +113,7 @@ class NodeProcess:
     def channel(self, name: str) -> Channel:
         return ipc.connect(self._url, name)
 
-    async def async_channel(self, name: str) -> LoopChannel:
+    async def _async_channel(self, name: str) -> LoopChannel:
         from vsync.ipc.aio import connect
 
         return await connect(self._url, name)

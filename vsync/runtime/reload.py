@@ -70,7 +70,7 @@ def not_applied(started: Settings, now: Settings) -> dict[str, list[str]]:
     old, new = _by_key(started), _by_key(now)
     found: dict[str, list[str]] = {}
     for key in sorted(old.keys() | new.keys()):
-        if old.get(key) != new.get(key) and not (key == "nodes" and now.cluster.stored_peers):
+        if old.get(key) != new.get(key) and not (key == "nodes" and now.cluster._stored_peers):
             remedy = next((text for start, text in _REMEDIES.items() if key.startswith(start)), _RESTART)
             found.setdefault(remedy, []).append(key)
     return found
@@ -92,7 +92,7 @@ def _by_key(settings: Settings) -> dict[str, Any]:
         "nodes": cluster.peers,
         "node.id": cluster.node,
         "node.listen": transport.listen,
-        **cluster.settings.by_key(),
+        **cluster._settings.by_key(),
         **{f"daemon.{key}": value for key, value in asdict(settings.daemon).items() if key not in _APPLIED},
         **{f"{name}.{key}": value for name, table in cluster.sections.items() for key, value in table.items()},
     }

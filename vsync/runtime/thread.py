@@ -101,7 +101,7 @@ class NodeThread:
             recorder = recordings.recorder if recordings else None
             try:
                 former = storage.former_lease(stored_lease(self.config, storage.record))
-                self.config = replace(self.config, former_lease=former, former_keep=self._former_keep(storage))
+                self.config = replace(self.config, _former_lease=former, _former_keep=self._former_keep(storage))
                 known = storage.incarnation, services, storage.record, start_seq
                 core = Core(self.config, *known, recorder, os.getuid(), self._check)
             except ValueError as e:
@@ -182,7 +182,7 @@ class NodeThread:
         """Open a session. Raises ``NotConnected`` if the node does not run any more."""
         return LocalChannel(self._loop, name)
 
-    async def async_channel(self, name: str) -> LoopChannel:
+    async def _async_channel(self, name: str) -> LoopChannel:
         """As ``channel``, for the running event loop."""
         from vsync.ipc.aio import connect_local
 
@@ -219,7 +219,7 @@ class NodeThread:
         if not isinstance(options, TransportConfig):
             return options
         stored = folder.read() if folder else None
-        options = options.with_keys(stored.store.keys) if stored else options
+        options = options._with_keys(stored.store.keys) if stored else options
         self._check_key = partial(check_key, options=options)
         self._check_key(self.config)
         return open_transport(self.config, options, incarnation)
@@ -251,7 +251,7 @@ def _with_unset(config: ClusterConfig) -> ClusterConfig:
     """Only a file shows what it omits. In a program's configuration, a setting with its default counts as unset."""
     if config.unset is not None:
         return config
-    defaults = config.settings.defaults().items() & config.settings.by_key().items()
+    defaults = config._settings.defaults().items() & config._settings.by_key().items()
     return replace(config, unset=frozenset(key for key, _ in defaults))
 
 

@@ -216,7 +216,7 @@ class Vitals:
 
     def _file_changed(self, config: ClusterConfig) -> None:
         """Called by the thread of the gauges. Only what people are told depends on these two."""
-        self._file, self._core.nodes.edited_nodes = config.settings, NodeList.of_file(config.peers)
+        self._file, self._core.nodes.edited_nodes = config._settings, NodeList.of_file(config.peers)
 
     def _edited_settings(self, node: int) -> Settings | None:
         if node == self._core.me.node:

@@ -127,10 +127,10 @@ class VirtualNode(ABC):
         self._backlog.clear()
         self._asked.clear()
         start_seq = 0 if self.disk is not None else self.wall_clock()
-        config = replace(self.config, former_lease=self.store_lease(stored_lease(self.config, self.disk)))
+        config = replace(self.config, _former_lease=self.store_lease(stored_lease(self.config, self.disk)))
         self.keep = keep_at_start(config, self.disk, self.stored_keep, self.declared_new)
         self.declared_new = False
-        self.core = self._new_core(replace(config, former_keep=self.keep), start_seq)
+        self.core = self._new_core(replace(config, _former_keep=self.keep), start_seq)
         self._restore()
         self.core.ring_clock = self.wall_clock_for_skip
         self._do(self.core.start)

@@ -47,7 +47,7 @@ class ClusterKey:
     def __init__(self, secret: bytes) -> None:
         if len(secret) != KEY_BYTES:
             raise ConfigError(f"a cluster key must have {KEY_BYTES} bytes, not {len(secret)}")
-        self._secret = bytes(secret)
+        self._secret = bytes(secret)  #: Outside this class, it is for the key store alone.
 
     @classmethod
     def generate(cls) -> ClusterKey:
@@ -57,14 +57,9 @@ class ClusterKey:
     @property
     def fingerprint(self) -> str:
         """Eight hexadecimal digits for comparing keys. They reveal nothing about the secret."""
-        return self.derive("fingerprint")[:4].hex()
+        return self._derive("fingerprint")[:4].hex()
 
-    @property
-    def secret(self) -> bytes:
-        """For the key store alone."""
-        return self._secret
-
-    def derive(self, purpose: str, context: bytes = b"") -> bytes:
+    def _derive(self, purpose: str, context: bytes = b"") -> bytes:
         """Return 32 bytes for one purpose (keyed BLAKE2b). ``purpose``: at most 16 ASCII characters."""
         return hashlib.blake2b(context, key=self._secret, person=purpose.encode("ascii"), digest_size=32).digest()
 

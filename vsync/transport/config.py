@@ -33,11 +33,11 @@ class TransportConfig:
     file: str = field(default="", compare=False)  #: The configuration file that names the keys, if there is one.
 
     @property
-    def keys(self) -> Keys:
+    def _keys(self) -> Keys:
         """The current, next and previous keys with which the node starts."""
         return Keys(self.key, self.next_key, self.previous_key) if self.key else Keys()
 
-    def with_keys(self, keys: Keys) -> TransportConfig:
+    def _with_keys(self, keys: Keys) -> TransportConfig:
         """Return the same with other keys."""
         return replace(self, key=keys.key, next_key=keys.next_key, previous_key=keys.previous_key)
 

@@ -33,7 +33,7 @@ class Curve:
 
     def __init__(self, key: ClusterKey) -> None:
         self.key = key
-        self._secret = z85.encode(key.derive("zmq-curve"))
+        self._secret = z85.encode(key._derive("zmq-curve"))
         self._public = zmq.curve_public(self._secret)
 
     def guard(self, server: zmq.Socket[bytes]) -> None:

@@ -40,7 +40,7 @@ In all pure layers, time is an ``int`` of **microseconds** on the caller's boot-
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field, fields, replace
 from typing import Any, NamedTuple
 
 from vsync.types.node_list import NodeList, Peer
@@ -113,24 +113,28 @@ class ClusterConfig:
     #: Each service's table from the configuration file, keyed by service name. The service validates the values.
     sections: Mapping[str, Mapping[str, Any]] = field(default_factory=dict, hash=False, repr=False)
     uid: int = 0  #: The ID of the user that runs the node. Like root, this user may administer the node.
-    former_lease: int = 0  #: µs: a longer lease of a former incarnation, whose locks may still be valid
-    former_keep: int = 0  #: µs: the longest keep time that a lock from before this start may have
+    _former_lease: int = 0  #: µs: a longer lease of a former incarnation, whose locks may still be valid
+    _former_keep: int = 0  #: µs: the longest keep time that a lock from before this start may have
     #: ``peers`` is from the key store, so it changes without an edit of ``sections``
-    stored_peers: bool = field(default=False, repr=False)
+    _stored_peers: bool = field(default=False, repr=False)
     answer: str = field(default=DEFAULT_ANSWER, repr=False)  #: The value of the setting ``locks.answer``.
     #: How many waiting messages a node sends when the token arrives. At most ``1 << INDEX_BITS``.
-    messages_per_visit: int = field(default=512, repr=False)
+    _messages_per_visit: int = field(default=512, repr=False)
     #: ``NodeList.added_in`` of this node according to its key store. It is known before the first primary view.
-    admitted_in: int = field(default=0, repr=False)
+    _admitted_in: int = field(default=0, repr=False)
     #: Those of ``timing.keep_ms`` and ``locks.answer`` that the configuration file omits; ``None`` without a file.
     unset: frozenset[str] | None = field(default=None, repr=False)
 
+    def __repr__(self) -> str:
+        shown = (f"{f.name.removeprefix('_')}={getattr(self, f.name)!r}" for f in fields(self) if f.repr)
+        return f"ClusterConfig({', '.join(shown)})"
+
     @property
-    def settings(self) -> Settings:
+    def _settings(self) -> Settings:
         """The settings that must be identical on all nodes, namely ``timing``, ``quorum`` and ``answer``."""
         return Settings(self.timing, self.quorum, self.answer)
 
-    def with_settings(self, settings: Settings) -> ClusterConfig:
+    def _with_settings(self, settings: Settings) -> ClusterConfig:
         """Return a copy of this configuration that uses the given cluster-wide ``settings``."""
         return replace(self, timing=settings.timing, quorum=settings.quorum, answer=settings.answer)
 

@@ -26,7 +26,7 @@ class CancelOnLost:
         self._entry: Subscription | None = None
         self._lost: LockLost | None = None
 
-    def start(self) -> None:
+    def _start(self) -> None:
         """Begin the block, in the running task."""
         task = asyncio.current_task()
         if task is None:
@@ -42,7 +42,7 @@ class CancelOnLost:
         self._lost = self._held._interruption()  # even if the lease is back, because the look has been recorded
         self._task.cancel()
 
-    def stop(self, error: BaseException | None) -> tuple[LockLost | None, bool]:
+    def _stop(self, error: BaseException | None) -> tuple[LockLost | None, bool]:
         """End the block. Return the loss, if there was one, and whether ``error`` is only our cancellation."""
         if self._entry is not None:
             self._session.watch.remove(self._entry)
@@ -52,10 +52,10 @@ class CancelOnLost:
         return self._lost, ours and isinstance(error, asyncio.CancelledError)
 
     async def __aenter__(self) -> None:
-        self.start()
+        self._start()
 
     async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> None:
-        lost, ours = self.stop(error)
+        lost, ours = self._stop(error)
         raise_loss(lost, ours, error)
 
 

@@ -43,7 +43,7 @@ from vsync.ipc.socket_channel import url_of
 class HasAsyncChannel(Protocol):
     """What an ``AsyncClient`` needs of a ``vsync.Node``."""
 
-    async def async_channel(self, name: str = ...) -> Channel:
+    async def _async_channel(self, name: str = ...) -> Channel:
         """Open a new session with the node, for the running event loop."""
         ...
 
@@ -78,7 +78,7 @@ class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll], ForTasks):
         asyncio.run(main())
     """
 
-    handle_class = AsyncHeld
+    _handle_class = AsyncHeld
     _multilock = AsyncLockAll
 
     def __init__(
@@ -111,7 +111,7 @@ class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll], ForTasks):
                 with refusals.connecting(url_of(url)):
                     return await aio.connect(url, name)
             with refusals.connecting():
-                return await (url.async_channel() if name is None else url.async_channel(name))
+                return await (url._async_channel() if name is None else url._async_channel(name))
 
         connection = LoopConnection(LoopDriver, channel, patience, reconnect, dropped, keep)
         connection.attach(url)
@@ -119,7 +119,7 @@ class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll], ForTasks):
         self._note_origin(url, name)
 
     @classmethod
-    def over(
+    def _over(
         cls, channel: Channel, *, space: str = "default", create: bool = True, clock_us: Callable[[], int] = boot_us
     ) -> Self:
         """Return a client that uses a channel of the running loop; ``clock_us`` is the clock of the lease."""
@@ -291,12 +291,12 @@ class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll], ForTasks):
     # -- the session
 
     @property
-    def connection(self) -> Connection:
+    def _connection(self) -> Connection:
         """The connection of the running event loop; for the other parts of this package."""
         return self._connections.current()
 
-    @connection.setter
-    def connection(self, first: Connection) -> None:
+    @_connection.setter
+    def _connection(self, first: Connection) -> None:
         assert isinstance(first, LoopConnection)
         self._connections = Connections(first)
 
@@ -347,7 +347,7 @@ class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll], ForTasks):
         """An outage neither delays nor prevents the start of a service."""
         if self._root:
             self._connections.reopen()
-        connection = self.connection
+        connection = self._connection
         if connection.patience is not None:
             await self._open()
             return

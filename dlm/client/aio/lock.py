@@ -67,12 +67,12 @@ class AsyncBlock(ForTasks, ABC, Generic[T]):
             value = await self._enter(entry)
             guard = CancelOnLost(value) if self._cancels and isinstance(value, AsyncHandle) else None
             if guard is not None:
-                guard.start()
+                guard._start()
             entry.value, entry.caller = (value, guard), Caller()
             vars(self).setdefault("_entries", []).append(entry)
             return value
         except BaseException:
-            entry.abandon()
+            entry._abandon()
             raise
 
     if TYPE_CHECKING:
@@ -86,10 +86,10 @@ class AsyncBlock(ForTasks, ABC, Generic[T]):
         entry = pop_entry(self, expected)
         _, guard = entry.value
         try:
-            lost, ours = guard.stop(error) if guard else (None, False)
+            lost, ours = guard._stop(error) if guard else (None, False)
             await self._exit_entry(entry, lost or error)
         except BaseException:
-            entry.abandon()
+            entry._abandon()
             raise
         if guard is not None:
             raise_loss(lost, ours, error)
@@ -171,4 +171,4 @@ class AsyncLockAll(LockAllBase[AsyncHeldAll], AsyncLockObject[AsyncHeldAll]):
     This is the asyncio version of :class:`~dlm.LockAll`.
     """
 
-    handle_class = AsyncHeldAll
+    _handle_class = AsyncHeldAll

@@ -24,7 +24,7 @@ class AsyncPermit(PermitBase[AsyncHeld], AsyncHandle):
 class AsyncSemaphore(SemaphoreBase[AsyncPermit], AsyncBlock[AsyncPermit]):
     """The asyncio version of :class:`~dlm.Semaphore`, returned by :meth:`dlm.AsyncClient.semaphore`."""
 
-    permit_class = AsyncPermit
+    _permit_class = AsyncPermit
     acquire = async_call(SemaphoreBase[AsyncPermit]._acquire)
     try_acquire = async_call(SemaphoreBase[AsyncPermit]._try_acquire)
     holders = SemaphoreBase._holders
@@ -112,7 +112,7 @@ class AsyncElection(ElectionBase[AsyncTerm]):
     and receive an :class:`~dlm.AsyncTerm` each time this candidate is elected.
     """
 
-    term_class = AsyncTerm
+    _term_class = AsyncTerm
     campaign = async_call(ElectionBase[AsyncTerm]._campaign)
     resign = ElectionBase._resign
     leader = async_call(ElectionBase._leader)
@@ -133,7 +133,7 @@ class AsyncElection(ElectionBase[AsyncTerm]):
             while True:
                 yield await observer.next()
         finally:
-            observer.claims.abandon()
+            observer.claims._abandon()
 
 
 class _Terms:
@@ -161,7 +161,7 @@ class _Terms:
             term: AsyncTerm | None = await self._loop.next_term(entry)
             entry.value = term
         except BaseException:
-            entry.abandon()
+            entry._abandon()
             raise
         if term is None:
             raise StopAsyncIteration
@@ -169,4 +169,4 @@ class _Terms:
 
     def __del__(self) -> None:
         with suppress(RuntimeError):  # the loop has ended
-            self._entry.abandon()
+            self._entry._abandon()

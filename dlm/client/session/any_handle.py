@@ -68,7 +68,7 @@ class AnyHandle(ABC):
     def _release_work(self, wait: bool, invalidate: bool) -> Released:
         """Release it for the program. Work that may have stopped counts as failed, even if the lock is valid."""
         is_unfinished = self._is_doubted and not self.released
-        failure = self._interruption() if is_unfinished else None if self.released else self.loss_error(True)
+        failure = self._interruption() if is_unfinished else None if self.released else self._loss_error(True)
         if failure is not None:
             self._discard_value()
         lost, unlocks = self._release(wait, invalidate)
@@ -79,7 +79,7 @@ class AnyHandle(ABC):
             record.discard_value()
 
     @abstractmethod
-    def abandon(self) -> None:
+    def _abandon(self) -> None:
         """Release it or withdraw its request, without an exception. Doing it twice is not an error."""
 
     def __getstate__(self) -> NoReturn:
@@ -97,9 +97,9 @@ class AnyHandle(ABC):
     @property
     def valid(self) -> bool:
         """True if every lock of this handle is guaranteed to be held at this moment."""
-        if True in [part.released for part in self._parts] and not self.loss_now():
+        if True in [part.released for part in self._parts] and not self._loss_now():
             return False
-        return self._told(self.loss_now()) is None and False not in [each.is_held() for each in self._records]
+        return self._told(self._loss_now()) is None and False not in [each.is_held() for each in self._records]
 
     @property
     def suspended(self) -> bool:
@@ -107,7 +107,7 @@ class AnyHandle(ABC):
 
         The handle may become valid again, with the same fencing token, or turn out to be lost.
         """
-        reason = self.loss_now() or self._told(None)
+        reason = self._loss_now() or self._told(None)
         if reason is not None:
             self._saw_invalid()  # but no notice of a loss, because the result does not show one
         return reason == SUSPENDED
@@ -120,10 +120,10 @@ class AnyHandle(ABC):
     @property
     def remaining_hold(self) -> float | None:
         """The seconds until this handle expires because of its ``max_hold``, or ``None`` if it has no limit."""
-        until = self.hold_until()
+        until = self._hold_until()
         return max(until - self._session.clock_us(), 0) / 1e6 if until else None
 
-    def hold_until(self) -> int:
+    def _hold_until(self) -> int:
         """Return when its hold limit expires, in µs of boot time; 0 if it has none."""
         return min([record.hold_until for record in self._records if record.hold_until], default=0)
 
@@ -166,13 +166,13 @@ class AnyHandle(ABC):
     def _require_valid(self) -> None:
         """Raise what ``check`` raises. The program does not learn of a success, so that is no look."""
         self._session.check_process()
-        if (lost := self.loss_error()) is not None:
+        if (lost := self._loss_error()) is not None:
             for record in self._records:
                 # Without a block, the program may never release the lock.
                 is_in_block = record.holder is not None or "block" in dict(record.active_uses).values()
                 if not (is_in_block or record.released):
                     record.apply(Event.CHECK_RAISED)
-            lost = self.loss_error() or lost
+            lost = self._loss_error() or lost
             self._told(lost.reason)
             try:
                 raise lost
@@ -181,10 +181,10 @@ class AnyHandle(ABC):
         for part in self._parts:
             part._record.require_unreleased()
 
-    def still_suspended(self) -> bool:
+    def _still_suspended(self) -> bool:
         """Return ``suspended``, but raise what ``check`` raises if a lock is lost or released."""
         self._session.check_process()
-        if (reason := self.loss_now() or self._told(None)) not in (None, SUSPENDED):
+        if (reason := self._loss_now() or self._told(None)) not in (None, SUSPENDED):
             self.check()
         for part in self._parts:
             part._record.require_unreleased()
@@ -214,17 +214,17 @@ class AnyHandle(ABC):
         joined: list[dict[object, ActiveUse]] = []
 
         def is_over() -> bool:
-            if not self.still_suspended():
+            if not self._still_suspended():
                 self._clear_doubt()
                 for record in records:
                     record.awaited_since = 0
-                if self._told(self.loss_now()) is None:  # again, because that doubt may have been newer
+                if self._told(self._loss_now()) is None:  # again, because that doubt may have been newer
                     return True
             if not joined:
                 joined.extend([record.own_active_uses() for record in records])
                 for waiters in joined:
                     waiters[waiter] = "call"
-            self._session.keeper.verdicts.log_if_long(records[0], self.loss_error)
+            self._session.keeper.verdicts.log_if_long(records[0], self._loss_error)
             return False
 
         is_valid = False
@@ -235,32 +235,32 @@ class AnyHandle(ABC):
             for waiters in joined:
                 waiters.pop(waiter, None)
             if joined and not is_valid:  # after a timeout or a cancellation, the program may give up
-                self._told(self.loss_now() or SUSPENDED)
+                self._told(self._loss_now() or SUSPENDED)
         return is_valid
 
-    def loss_now(self) -> str | None:
+    def _loss_now(self) -> str | None:
         """Return why it is not valid at this moment, although it was not released; else ``None``.
 
         A loss takes precedence over a suspension. Unlike the program's looks, this call is not recorded.
         """
-        reasons = list(filter(None, [part.loss_now() for part in self._parts]))
+        reasons = list(filter(None, [part._loss_now() for part in self._parts]))
         return min(reasons, key=SUSPENDED.__eq__) if reasons else None
 
-    def loss_error(self, is_final: bool = False) -> LockLost | None:
+    def _loss_error(self, is_final: bool = False) -> LockLost | None:
         """Return the exception for that loss. With ``is_final``, a suspended lock can no longer return."""
-        errors = list(filter(None, [part.loss_error(is_final) for part in self._parts]))
+        errors = list(filter(None, [part._loss_error(is_final) for part in self._parts]))
         return min(errors, key=lambda error: error.reason == SUSPENDED) if errors else None
 
-    def lease_rest_s(self, at_most: float | None = None) -> float:
+    def _lease_rest_s(self, at_most: float | None = None) -> float:
         """Return the seconds until its lease runs out, or its keep time or hold limit; at least a millisecond."""
         for record in self._records:
             if (kept := record.kept) is not None:
                 kept.check()  # a keeper that rests has not counted the latest leases
         until = min([record.kept_until() or record.session.lease()[1] for record in self._records])
-        rest = (min(until, self.hold_until() or until) - self._session.clock_us()) / 1e6
+        rest = (min(until, self._hold_until() or until) - self._session.clock_us()) / 1e6
         return max(rest if at_most is None else min(rest, at_most), 0.001)
 
-    def take_blocking(self) -> Mode | None:
+    def _take_blocking(self) -> Mode | None:
         """Return a mode that another client waits for because of it, once. Only single locks report that."""
         return None
 
@@ -279,7 +279,7 @@ class AnyHandle(ABC):
 
     def _was_notified(self) -> None:
         """``on_lost`` has returned. That is notice of a loss, unless the program has seen the lock return."""
-        if self.loss_now() or Attention.UNATTENDED in [record.attention for record in self._records]:
+        if self._loss_now() or Attention.UNATTENDED in [record.attention for record in self._records]:
             for record in self._records:
                 record.told = True
 
@@ -300,11 +300,11 @@ class AnyHandle(ABC):
             f"the program has seen lock {name_text(part.name)!r} (fence {part.fence}) suspended, so the work "
             "counts as unfinished; call wait_valid() to continue after a suspension, and use repr() in logs"
         )
-        return self.loss_error() or LockLost(text, name=part.name, fence=part.fence, reason=SUSPENDED)
+        return self._loss_error() or LockLost(text, name=part.name, fence=part.fence, reason=SUSPENDED)
 
     def _require_finished(self) -> None:
         """An inner use of a reentrant lock has ended. Raise what a release would raise, but keep the lock."""
-        if reason := self.loss_now():
+        if reason := self._loss_now():
             self._told(reason)
         if (reason or self._is_doubted) and not self._session.foreign:
             raise self._interruption()
@@ -367,7 +367,7 @@ class AnyHandle(ABC):
         except BaseException:
             if not is_inner:
                 self._discard_value()
-                self.abandon()
+                self._abandon()
             raise
 
     async def _wait_lost(self, timeout: Timeout) -> bool:
@@ -383,9 +383,9 @@ class AnyHandle(ABC):
 
         def over() -> bool:
             nonlocal reason
-            return (reason := self.loss_now()) is not None or self.released
+            return (reason := self._loss_now()) is not None or self.released
 
-        await self._session.wait(over, timeout, self.lease_rest_s, self._records)
+        await self._session.wait(over, timeout, self._lease_rest_s, self._records)
         return self._told(reason) is not None
 
     def _push_out(self) -> None:
@@ -399,7 +399,7 @@ class AnyHandle(ABC):
 
     def _write_limit_s(self) -> float:
         """Return how long to wait for a write of the value block. Without a quorum it would never be confirmed."""
-        return self.lease_rest_s() + self._session.root.keep_us / 1e6 + TRY_PATIENCE_S
+        return self._lease_rest_s() + self._session.root.keep_us / 1e6 + TRY_PATIENCE_S
 
     async def _release_large_value(self) -> None:
         """End a block. It waits for the node's reply, because nothing else would tell the program of a refusal."""
@@ -442,7 +442,7 @@ class LossBase:
 
         See :exc:`~dlm.LockLost` for the values.
         """
-        return self._reason_for(self._held._told(self._held.loss_now()))
+        return self._reason_for(self._held._told(self._held._loss_now()))
 
     def _reason_for(self, loss: str | None) -> str | None:
         return loss
@@ -465,7 +465,7 @@ class LossBase:
         return await self._held._wait_lost(timeout) or self.is_set()
 
     def __repr__(self) -> str:
-        reason = self._reason_for(self._held.loss_now())  # not a look: debuggers and log lines call this
+        reason = self._reason_for(self._held._loss_now())  # not a look: debuggers and log lines call this
         return f"<{type(self).__name__} {'suspended' if reason == SUSPENDED else reason or 'not lost'}>"
 
 

@@ -103,9 +103,9 @@ class Watched(Protocol):
     def _records(self) -> Sequence[Record]: ...
     @property
     def released(self) -> bool: ...
-    def loss_now(self) -> str | None: ...
-    def lease_rest_s(self) -> float: ...
-    def take_blocking(self) -> Mode | None: ...
+    def _loss_now(self) -> str | None: ...
+    def _lease_rest_s(self) -> float: ...
+    def _take_blocking(self) -> Mode | None: ...
     def _saw_invalid(self) -> None: ...
     def _was_notified(self) -> None: ...
 
@@ -192,7 +192,7 @@ class HandleWatch:
 
     @staticmethod
     def _is_due(entry: Subscription | None) -> bool:
-        return bool(entry and entry.on_lost and entry.held.loss_now())
+        return bool(entry and entry.on_lost and entry.held._loss_now())
 
     async def catch_up(self, session: BaseSession, generation: int) -> None:
         """Let ``on_lost`` report an eviction before the caller gets a lock of the new ``generation``.
@@ -239,7 +239,7 @@ class HandleWatch:
                 continue
             self._check(entry)
             if number in entries:
-                due_us = clock_us() + int((entry.held.lease_rest_s() if entry.on_lost else 1.0) * 1e6)
+                due_us = clock_us() + int((entry.held._lease_rest_s() if entry.on_lost else 1.0) * 1e6)
                 if has_news or not now < entry.due_us <= due_us:  # or it is in the schedule, and early enough
                     entry.due_us = due_us
                     heapq.heappush(schedule, (due_us, number))
@@ -248,7 +248,7 @@ class HandleWatch:
 
     def _check(self, entry: Subscription) -> None:
         held = entry.held
-        reason = held.loss_now()
+        reason = held._loss_now()
         if reason == SUSPENDED and any(
             each.session.lease() == (0, 0) and each.loss_now() for each in held._records
         ):
@@ -258,7 +258,7 @@ class HandleWatch:
             held._saw_invalid()  # before the call, which may stop the work, or wait for the lock
             self._call(entry.on_lost, held, reason, then=lambda: self._told(entry))
             entry.on_lost = None
-        elif reason is None and entry.on_blocking is not None and (mode := held.take_blocking()) is not None:
+        elif reason is None and entry.on_blocking is not None and (mode := held._take_blocking()) is not None:
             self._call(entry.on_blocking, held, mode)
         # After the lease has run out it may be valid again, and block others.
         may_call_again = reason is None or (reason == SUSPENDED and entry.on_blocking is not None)

@@ -90,7 +90,7 @@ class Connection(Dialer[Session]):
             require_gil()
         super().__init__(new_channel, reconnect)
         seconds = checked_timeout(patience)
-        #: In seconds. With ``None``, the kind of call decides; see ``LockClient.attempt``.
+        #: In seconds. With ``None``, the kind of call decides; see ``LockClient._attempt``.
         self.patience = math.inf if seconds is None and patience is not None else seconds
         self.keep = checked_keep(keep)
         self.dropped = dropped

@@ -37,7 +37,7 @@ async def convert(
             raise InvalidRequest(f"lock {name_text(record.name)!r} has max_hold, so it cannot become persistent")
         record.loss_now()  # an expired lock must not write the value block
     held._raise_if_lost()
-    args = {"h": record.serial, "mode": int(new), "blocking": record.tells, **flags.args()}
+    args = {"h": record.serial, "mode": int(new), "blocking": record.tells, **flags._args()}
     args["noqueue"] = deadline.timeout == 0 or bool(flags & Flag.NOQUEUE)
     if flags & Flag.PERSISTENT:
         record.outlive_blocks()
@@ -61,7 +61,7 @@ async def convert(
         conversion.send(record, args, deadline)
         await session.outcome(conversion, record.name, deadline)
     except BaseException as failure:
-        conversion.abandon()
+        conversion._abandon()
         if isinstance(failure, DLMError):
             held._raise_if_lost()
         if not (unkept_nl and isinstance(failure, NotConnected) and await _keep_for_restart(held, deadline)):
@@ -80,7 +80,7 @@ async def _keep_for_restart(held: LockHandle, deadline: Deadline) -> bool:
     if session.root.phase != STOPPING or not session.connection.moves:
         return False
     await held._keep_now(deadline)
-    return bool(held.kept_until())
+    return bool(held._kept_until())
 
 
 def _block_for(record: Record, new: Mode, value: bytes | str | None, invalidate: bool) -> dict[str, Any]:
@@ -214,7 +214,7 @@ class Conversion(Reply):
         self.running = False
         super().settle(result, error)
 
-    def abandon(self) -> None:
+    def _abandon(self) -> None:
         """Withdraw it. If it may not have been sent, the handle keeps the mode that is certain either way."""
         try:
             self.withdrawing = self._abandoned = True

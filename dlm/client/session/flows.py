@@ -26,7 +26,7 @@ Flow = Coroutine[Any, Any, R]
 class Claim(Protocol):
     """A lock, a request, or something else that must not be left behind."""
 
-    def abandon(self) -> None:
+    def _abandon(self) -> None:
         """Give it back without waiting. Any thread may call this at any moment, and again after an interrupt."""
 
 
@@ -37,10 +37,10 @@ class Claims(list[Claim]):
     kind = "lock"  #: for the report of a single lock; empty if the library takes it for itself
     owner: Callable[[], Owner | None] | None = None  #: a weak reference, set by an owner that tracks its locks
 
-    def abandon(self) -> None:
+    def _abandon(self) -> None:
         """Give all back, the newest first."""
         for claim in self[::-1]:
-            claim.abandon()
+            claim._abandon()
         self.clear()
 
 
@@ -213,10 +213,10 @@ def blocking_call(
                 result = shortcut(self, claims, args, kwargs) if shortcut else None
                 return result or run(flow(self, claims, *args, **kwargs))
             except BaseException:
-                claims.abandon()
+                claims._abandon()
                 raise
         except BaseException:  # an interrupt may have struck the clean-up after a time-out
-            claims.abandon()
+            claims._abandon()
             raise
 
     _describe(method, flow)
@@ -231,7 +231,7 @@ def async_call(flow: Callable[Concatenate[S, Claims, P], Flow[R]]) -> Callable[C
         try:
             return await flow(self, claims, *args, **kwargs)
         except BaseException:
-            claims.abandon()
+            claims._abandon()
             raise
 
     _describe(method, flow)

@@ -37,9 +37,9 @@ class LockHandle(AnyHandle):
     _record_class = Record
     _period: datetime | None = None
 
-    serial: int = _field("serial")
-    generation: int = _field("generation")
-    lost_reason: str | None = _field("lost")
+    _serial: int = _field("serial")
+    _generation: int = _field("generation")
+    _lost_reason: str | None = _field("lost")
     _session: Session = _field("session")
 
     def __init__(self, session: Session, name: bytes, mode: Mode, serial: int | None = None) -> None:
@@ -141,7 +141,7 @@ class LockHandle(AnyHandle):
 
         See :doc:`/docs/restarts`.
         """
-        return bool(self.kept_until()) and not self._record.released and self.loss_now() is None
+        return bool(self._kept_until()) and not self._record.released and self._loss_now() is None
 
     @property
     def valid(self) -> bool:
@@ -154,18 +154,18 @@ class LockHandle(AnyHandle):
         record = self._record
         return self._told(record.loss_now()) is None and record.life is GRANTED and not record.released
 
-    def loss_now(self) -> str | None:
+    def _loss_now(self) -> str | None:
         return self._record.loss_now()
 
-    def loss_error(self, is_final: bool = False) -> LockLost | None:
+    def _loss_error(self, is_final: bool = False) -> LockLost | None:
         reason = self._record.loss_now()
         return None if reason is None else self._record.error_for(reason, is_final)
 
-    def kept_until(self) -> int:
+    def _kept_until(self) -> int:
         """Return until when it is valid without a further lease, in µs of boot time; 0 if it is not kept."""
         return self._record.kept_until()
 
-    def take_blocking(self) -> Mode | None:
+    def _take_blocking(self) -> Mode | None:
         return self._record.take_blocking()
 
     def _release(self, wait: bool, invalidate: bool) -> Released:
@@ -177,7 +177,7 @@ class LockHandle(AnyHandle):
             return super()._release_work(wait, invalidate)
         return record.release(wait, invalidate)
 
-    def abandon(self) -> None:
+    def _abandon(self) -> None:
         self._record.unlock(False)
 
     async def _convert(
@@ -291,7 +291,7 @@ class LockHandle(AnyHandle):
         def is_valid() -> bool:
             if (kept := self._record.kept) is not None and kept.awaits_verdict():
                 self._end_at_suspension()  # no work depends on it yet, and the caller's patience must apply
-            return not self.still_suspended()
+            return not self._still_suspended()
 
         if not await self._session.wait(is_valid, deadline.patient().rest(), lambda: POLL_S):
             text = f"lock {name_text(self.name)!r} was granted, but the node has no lease"
@@ -325,7 +325,7 @@ class LockHandle(AnyHandle):
         if asked_at - requested_at > SHORTFALL * limit:
             try:
                 result = await session.outcome(
-                    session.request("hold_left", {"h": self.serial}), self.name, deadline.patient()
+                    session.request("hold_left", {"h": self._serial}), self.name, deadline.patient()
                 )
             except NotConnected:
                 self._raise_if_lost()

@@ -38,11 +38,11 @@ class LockHandles(AnyHandle, Sequence[H]):
 
     async def _request(self, claims: Claims, deadline: Deadline, no_quorum: str, xid: int | None) -> None:
         """Request all locks, and wait until they are granted."""
-        session, (first, *others) = self._session, sorted(self._parts, key=lambda part: part.serial)
+        session, (first, *others) = self._session, sorted(self._parts, key=lambda part: part._serial)
         records, requested_at = [part._record for part in (first, *others)], session.clock_us()
         claims.append(self)
         args = request_args(session, deadline, no_quorum, session.identity(xid, claims, records))
-        args |= {"h": first.serial, "locks": [(record.name, int(record.mode)) for record in records]}
+        args |= {"h": first._serial, "locks": [(record.name, int(record.mode)) for record in records]}
         if records[0].keep is not None and session.seed:
             args["no_auto_keep"] = True
         if limit := records[0].limit:
@@ -58,11 +58,11 @@ class LockHandles(AnyHandle, Sequence[H]):
         if limit:
             await first._start_hold_limit(records, requested_at, deadline)
         await session.wait_until_awake(deadline)
-        if first.generation > session.root.generation:
+        if first._generation > session.root.generation:
             await first._wait_for_lease(deadline)
-            await session.watch.catch_up(session, first.generation)
+            await session.watch.catch_up(session, first._generation)
         for part in (first, *others):
-            if part.loss_now():
+            if part._loss_now():
                 await part._wait_for_lease(deadline)
         if records[0].keep:
             await first._keep_now(deadline, *others)
@@ -105,9 +105,9 @@ class LockHandles(AnyHandle, Sequence[H]):
             raise NotHeld(f"locks {name_text(text_of(self.names))!r} have been released")
         if self._session.keeper.locks:
             self._end_at_suspension()
-        return self.loss_error(is_final=True), self._unlock(wait, invalidate)
+        return self._loss_error(is_final=True), self._unlock(wait, invalidate)
 
-    def abandon(self) -> None:
+    def _abandon(self) -> None:
         self._unlock(False, False)
 
     def _unlock(self, wait: bool, invalidate: bool) -> list[Unlock]:

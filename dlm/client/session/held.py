@@ -68,7 +68,7 @@ class BlockingHandle(AnyHandle, Block[Any]):
         try:
             lost, unlocks = self._release_work(wait, invalidate)
         except BaseException:
-            self.abandon()
+            self._abandon()
             raise
         if self._session.is_remote:
             self._push_out()
@@ -96,10 +96,10 @@ class BlockingHandle(AnyHandle, Block[Any]):
     def _exit(self, value: object, error: BaseException | None) -> None:
         session = self._session
         if session.root._closed and session.foreign:  # a property is slow
-            self.abandon()
+            self._abandon()
             return
         if self.released:
-            self.abandon()  # what an interrupted release has left
+            self._abandon()  # what an interrupted release has left
         elif self._leave_nested(error):
             self._exit_inner(error)
             return

@@ -42,7 +42,7 @@ async def show(self: LockClient[Any], name: str | bytes, *, fresh: bool = False)
     """
     key = name_bytes(name)
     try:
-        info = LockInfo.from_row(await self.call("show_fresh" if fresh else "show", {"name": key}, key))
+        info = LockInfo._from_row(await self._call("show_fresh" if fresh else "show", {"name": key}, key))
     except NotHeld:
         return None
     return await _completed(self, info, fresh)
@@ -86,7 +86,7 @@ async def find(
         after = args["after"] = max(page)
         if limit is None:
             await pages.ask_ahead({**args, "limit": LS_PAGE})
-        infos = [await _completed(self, LockInfo.from_row(page[name]), fresh) for name in sorted(page)]
+        infos = [await _completed(self, LockInfo._from_row(page[name]), fresh) for name in sorted(page)]
         found += [info for info in infos if info and (not whose or _is_of(info, whose))]
     return found
 
@@ -104,7 +104,7 @@ class _Pages:
         async def ask(session: Session) -> None:
             self._ahead = {session: session.request(self._verb, {"space": session.space, **args})}
 
-        await self._client.attempt(ask)
+        await self._client._attempt(ask)
 
     async def get(self, args: Mapping[str, Any]) -> Any:
         """Return the rows of a page. A new session asks again."""
@@ -114,7 +114,7 @@ class _Pages:
                 return await session.answer(reply)
             return await session.call(self._verb, {"space": session.space, **args})
 
-        return await (self._client.attempt(rows) if self._ahead else self._client.call(self._verb, args))
+        return await (self._client._attempt(rows) if self._ahead else self._client._call(self._verb, args))
 
 
 def _is_of(info: LockInfo, whose: Mapping[str, int]) -> bool:
@@ -127,7 +127,7 @@ def _is_of(info: LockInfo, whose: Mapping[str, int]) -> bool:
 
 async def waits(self: LockClient[Any], args: Mapping[str, Any]) -> dict[str, Any]:
     """Return the node's reply to ``waits``; docs/ipc.md has the arguments."""
-    return dict(await self.call("waits", args))
+    return dict(await self._call("waits", args))
 
 
 async def _completed(self: LockClient[Any], info: LockInfo, fresh: bool) -> LockInfo | None:
@@ -145,16 +145,16 @@ async def _show_under_lock(self: LockClient[Any], name: bytes) -> LockInfo | Non
         own = LockHandle(session, name, Mode.NL)
         await LockRequest(claims, own, Deadline(TRY_PATIENCE_S), Flag.EXPEDITE, no_quorum="fail").granted()
         args = {"name": name, "space": session.space}
-        while (info := LockInfo.from_row(await session.call("show", args, name))).holders is None:
+        while (info := LockInfo._from_row(await session.call("show", args, name))).holders is None:
             await own._convert(Mode.NL, TRY_PATIENCE_S)  # it is granted at the end of the handover
         others = tuple(one for one in info.holders if one.fence != own.fence)
         fences = [one.fence for one in (*others, *(info.converting or ()), *(info.waiters or ()))]
         return replace(info, holders=others, fence=max(fences)) if fences else None
 
     try:
-        return await self.attempt(look)
+        return await self._attempt(look)
     finally:
-        claims.abandon()
+        claims._abandon()
 
 
 async def holders(self: LockClient[Any], name: str | bytes, *, fresh: bool = False) -> tuple[Holder, ...] | None:
@@ -194,8 +194,8 @@ async def locked(self: LockClient[Any], name: bytes) -> bool:
 
 async def suspended(self: LockClient[Any], name: bytes) -> list[Holder]:
     """Return the locks on ``name`` that hinder nobody, and that their programs can still resume."""
-    summary = await self.call("summary", {"name": name}, name)
-    return list(map(Holder.from_row, summary.get("suspended", ())))
+    summary = await self._call("summary", {"name": name}, name)
+    return list(map(Holder._from_row, summary.get("suspended", ())))
 
 
 async def snapshot(self: LockClient[Any], *, fresh: bool = False) -> dict[bytes, LockInfo]:
@@ -219,7 +219,7 @@ async def history(
             events.
         limit: Return only this many of the latest events. By default, all are returned.
     """
-    return NameHistory.from_answer(await events(self, name_bytes(name), position, limit))
+    return NameHistory._from_answer(await events(self, name_bytes(name), position, limit))
 
 
 async def events(self: LockClient[Any], name: bytes, position: int | None, limit: int | None) -> dict[str, Any]:
@@ -229,7 +229,7 @@ async def events(self: LockClient[Any], name: bytes, position: int | None, limit
     reach. The history then begins there, and ``since`` and ``is_cut`` say so.
     """
     args: dict[str, Any] = {"name": name, "limit": HISTORY_PAGE if limit is None else min(limit, HISTORY_PAGE)}
-    answer = dict(await self.call("history", args if position is None else {**args, "position": position}, name))
+    answer = dict(await self._call("history", args if position is None else {**args, "position": position}, name))
     found = page = list(answer["events"])
     while len(page) == HISTORY_PAGE and (limit is None or len(found) < limit):
         oldest = page[0]["position"]
@@ -237,7 +237,7 @@ async def events(self: LockClient[Any], name: bytes, position: int | None, limit
             answer["since"], answer["own_since"] = max(answer["since"], oldest), max(answer["own_since"], oldest)
             answer["is_cut"] = True
             break
-        page = list((await self.call("history", {**args, "position": oldest}, name))["events"])
+        page = list((await self._call("history", {**args, "position": oldest}, name))["events"])
         found = page + [row for row in found if row["position"] > oldest]
     return {**answer, "events": found if limit is None else found[-limit:]}
 
@@ -255,7 +255,7 @@ async def held_at(self: LockClient[Any], name: str | bytes, position: int) -> He
     """
     key = name_bytes(name)
     args = {"name": key, "position": position}
-    return HeldAt.from_answer(await self.call("held_at", args, key))
+    return HeldAt._from_answer(await self._call("held_at", args, key))
 
 
 async def waiting(self: LockClient[Any]) -> list[Withheld]:
@@ -264,7 +264,7 @@ async def waiting(self: LockClient[Any]) -> list[Withheld]:
     A missing quorum is one such reason. Conflicts with other locks are not included; :meth:`dlm.Client.why`
     explains those.
     """
-    return [Withheld.from_row(row) for row in await self.call("waiting", {})]
+    return [Withheld._from_row(row) for row in await self._call("waiting", {})]
 
 
 async def why(self: LockClient[Any], name: str | bytes) -> Why:
@@ -276,7 +276,7 @@ async def why(self: LockClient[Any], name: str | bytes) -> Why:
         report.
     """
     key = name_bytes(name)
-    return Why.from_answer(await self.call("why", {"name": key}, key))
+    return Why._from_answer(await self._call("why", {"name": key}, key))
 
 
 class Summary:
@@ -292,5 +292,5 @@ async def summary_of(session: Session, name: bytes, deadline: Deadline) -> Summa
     reply = session.request("summary", {"name": name, "space": session.space})
     await session.driver.wait(reply.done, deadline.rest(), reply)
     if row := reply.result:
-        return Summary(tuple(map(Holder.from_row, row["holders"])), row["waiting_sessions"], row["value"])
+        return Summary(tuple(map(Holder._from_row, row["holders"])), row["waiting_sessions"], row["value"])
     return Summary()

@@ -47,12 +47,12 @@ _OF_ALL_SPACES = ("failures", "purge", "space_ls")  #: verbs that take no ``spac
 class LockClient(Generic[H]):
     """A connection and a lockspace. ``H`` is the class of its lock handles."""
 
-    handle_class: type[H]
+    _handle_class: type[H]
     _awaits_callbacks = True
     _root = True  #: closing it ends the connection; that is not so for a client that ``space`` returned
 
     def __init__(self, connection: Connection, space: str, create: bool) -> None:
-        self.connection = connection
+        self._connection = connection
         self._users = connection.users()
         self._space = space
         self._create = create
@@ -64,12 +64,12 @@ class LockClient(Generic[H]):
         async def given() -> Channel:
             return channel
 
-        self.connection.new_channel, self.connection.clock_us, self.connection.reconnect = given, clock_us, False
-        self.connection.moves = self.connection.owns_channel = False
+        self._connection.new_channel, self._connection.clock_us, self._connection.reconnect = given, clock_us, False
+        self._connection.moves = self._connection.owns_channel = False
         return self
 
     def _client_blocks(self) -> ClientBlocks:
-        return self.connection.client_blocks(None if self._root else self._space)
+        return self._connection.client_blocks(None if self._root else self._space)
 
     def _fitted(self, callback: Callable[..., object] | None, call: str) -> Callable[..., object] | None:
         """Return what to call for an optional callback of the program; see ``fitted``."""
@@ -81,7 +81,7 @@ class LockClient(Generic[H]):
         return self._space
 
     @property
-    def session(self) -> Session:
+    def _latest_session(self) -> Session:
         """The latest session; for the other parts of this package. Raises ``NotConnected`` before the first."""
         if self._session is None:
             raise NotConnected("this client is not open yet: call its open()")
@@ -96,24 +96,24 @@ class LockClient(Generic[H]):
         - ``suspended``: the client has a session, but no valid lease.
         - ``closed``: the program has closed the client.
         """
-        return self.connection.state()[0]
+        return self._connection.state()[0]
 
     @property
     def closed(self) -> bool:
         """True if the client was closed, or if it has lost its daemon and has not opened a new session yet."""
-        return self.connection.state()[1] in ("session_closed", "daemon_gone")
+        return self._connection.state()[1] in ("session_closed", "daemon_gone")
 
     @property
-    def watch(self) -> HandleWatch:
+    def _watch(self) -> HandleWatch:
         """Makes the callbacks; for the other parts of this package."""
-        return self.connection.watch
+        return self._connection.watch
 
     def fileno(self) -> int:
         """Return the file descriptor of the connection to the daemon, or -1 if there is none.
 
         Do not read from the descriptor. The session lasts as long as any process has the descriptor open.
         """
-        return -1 if self.connection.session is None else self.connection.session.channel.fileno()
+        return -1 if self._connection.session is None else self._connection.session.channel.fileno()
 
     def on_state(self, callback: OnState) -> OnState:
         """Register a callback for changes of the client's ``state``.
@@ -128,8 +128,8 @@ class LockClient(Generic[H]):
         Returns:
             ``callback``, so that this method can be used as a decorator.
         """
-        self.connection.on_state.append(fitted(callback, "on_state(state, reason)", self._awaits_callbacks))
-        self.connection.notice()
+        self._connection.on_state.append(fitted(callback, "on_state(state, reason)", self._awaits_callbacks))
+        self._connection.notice()
         return callback
 
     def on_report(self, callback: Callable[[LockReport], R]) -> Callable[[LockReport], R]:
@@ -149,8 +149,8 @@ class LockClient(Generic[H]):
         Returns:
             ``callback``, so that this method can be used as a decorator.
         """
-        self.connection.observe()  # now, because the program may lose access to its packages
-        self.connection.observers[id(callback)] = fitted(callback, "on_report(report)", self._awaits_callbacks)
+        self._connection.observe()  # now, because the program may lose access to its packages
+        self._connection.observers[id(callback)] = fitted(callback, "on_report(report)", self._awaits_callbacks)
         return callback
 
     def transaction(self, xid: int | None = None) -> Transaction:
@@ -167,11 +167,11 @@ class LockClient(Generic[H]):
         Raises:
             ~dlm.InvalidRequest: ``xid`` is not an integer from 1 to ``2**63 - 1``.
         """
-        return Transaction(self.connection.client_key, xid)
+        return Transaction(self._connection.client_key, xid)
 
     # -- flows for the other parts of this package
 
-    async def attempt(
+    async def _attempt(
         self,
         step: Callable[[Session], Flow[R]],
         claims: Claims | None = None,
@@ -192,10 +192,10 @@ class LockClient(Generic[H]):
         try. Unless the client has a patience, such a step waits just as long for the daemon, and any other step
         waits only during a planned restart.
         """
-        connection, patience, first, young, moves = self.connection, None, self._session, None, 0
+        connection, patience, first, young, moves = self._connection, None, self._session, None, 0
         if server_is_starting() and not connection.server_start.covers(driver := connection.driver()):
             return await connection.server_start.run(
-                driver, lambda: self.attempt(step, claims, deadline, name, repeat, sent, no_quorum, waits)
+                driver, lambda: self._attempt(step, claims, deadline, name, repeat, sent, no_quorum, waits)
             )
         redialed = False
         waits = (claims is not None if waits is None else waits) and deadline.timeout != 0
@@ -222,11 +222,11 @@ class LockClient(Generic[H]):
             except Deadlock:
                 if claims is None or not _has_made_way(claims):
                     raise
-                claims.abandon()  # the next attempt waits until that release has been sent
+                claims._abandon()  # the next attempt waits until that release has been sent
                 continue
             except LockTimeout as late:
                 if claims is not None:
-                    claims.abandon()
+                    claims._abandon()
                 raise await self._explained(late) from None
             except (NotConnected, LockLost) as error:
                 if repeat and isinstance(error, LockLost) and error.reason == "session_closed":
@@ -237,7 +237,7 @@ class LockClient(Generic[H]):
                 if not (is_early or self._may_pass(error)) or (begun and not repeat):
                     raise
                 if claims is not None:
-                    claims.abandon()
+                    claims._abandon()
                 if (
                     session is not None
                     and not error._is_busy
@@ -259,19 +259,19 @@ class LockClient(Generic[H]):
 
     def _timed(self, kind: str, name: bytes, request: Flow[R]) -> Flow[R]:
         """Return the flow of a request for a handle, with a report of its outcome if anybody wants one."""
-        connection = self.connection
+        connection = self._connection
         if connection.session is None:  # the program may have configured logging after it created the client
             connection.follow_levels()
         return connection.observe().timed(kind, self._space, name, request) if connection.observers else request
 
-    async def call(self, verb: str, args: Mapping[str, Any], name: bytes = b"", repeat: bool = True) -> Any:
+    async def _call(self, verb: str, args: Mapping[str, Any], name: bytes = b"", repeat: bool = True) -> Any:
         """Send a request, by default about this lockspace, and return its result; see ``attempt``."""
         if verb not in _OF_ALL_SPACES:
             args = {"space": self._space, **args}
-        return await self.attempt(lambda session: session.call(verb, args, name), repeat=repeat)
+        return await self._attempt(lambda session: session.call(verb, args, name), repeat=repeat)
 
     async def _open_space(self, root: Session, deadline: Deadline, no_quorum: WhenNoQuorum, waits: bool) -> Session:
-        connection = self.connection
+        connection = self._connection
         follows_restart = connection.expects_daemon() or (self._session is not None and connection.node_rejoins())
         choice = no_quorum if (self._create or follows_restart) and deadline.timeout != 0 else "fail"
         self._session = await root.open_space(self._space, self._create, choice, deadline, waits)
@@ -279,7 +279,7 @@ class LockClient(Generic[H]):
 
     def _expects_daemon(self, error: Exception, deadline: Deadline, waits: bool) -> bool:
         """True if a call of a client without a patience waits for the daemon."""
-        connection = self.connection
+        connection = self._connection
         if connection.patience is not None or server_is_exiting():
             return False
         if connection.expects_daemon(getattr(error, "url", None)):
@@ -289,36 +289,36 @@ class LockClient(Generic[H]):
         return waits and connection.may_get_daemon()
 
     def _awaits_quorum(self, patience: Deadline) -> bool:
-        connection = self.connection
+        connection = self._connection
         return (connection.patience is None or not patience.over) and connection.follows_restart()
 
     async def _is_back(self, deadline: Deadline) -> bool:
         """True if there is a new daemon. An event loop that did not run learns of a restart only by a request."""
         try:
-            return await self.connection.open(deadline) is not self.session.root
+            return await self._connection.open(deadline) is not self._latest_session.root
         except NotConnected:
             return False
 
     def _may_pass(self, error: Exception) -> bool:
         """True if the call has failed only because the daemon is away."""
-        if self.connection.closed or (self._session is not None and not self.connection.reconnect):
+        if self._connection.closed or (self._session is not None and not self._connection.reconnect):
             return False
         if isinstance(error, LockLost):
             return error.reason in ("daemon_gone", "leaving")
         try:
             parse(getattr(error, "url", None) or "")
         except VsyncError:
-            has_session = (session := self.connection.session) is not None and not session.closed
-            if has_session or not self.connection.node_rejoins():
+            has_session = (session := self._connection.session) is not None and not session.closed
+            if has_session or not self._connection.node_rejoins():
                 return False
         return not isinstance(error, NoQuorum | NotStored | SessionLost)
 
     async def _require_told(self, session: Session, deadline: Deadline) -> None:
         """Raise ``SessionLost`` if the caller may believe that it holds a lock of a former session."""
         watch, who = session.watch, session.identity(None)
-        if self.connection.untold(*who):
+        if self._connection.untold(*who):
             await session.driver.wait(watch.caught_up, deadline.patient().rest(), watch.called)
-        untold = self.connection.untold(*who)
+        untold = self._connection.untold(*who)
         excused = set(watch.excused() if untold else ())
         untold = [record for record in untold if record not in excused]
         alive: list[Any] = [record.handle() for record in untold]  # first, because a release clears it
@@ -333,7 +333,7 @@ class LockClient(Generic[H]):
 
         The program has nothing to release or check, so the exception that carries this handle counts as notice.
         """
-        held = self.handle_class(cast(Session, lost.session), lost.name, Mode.NL, lost.serial)
+        held = self._handle_class(cast(Session, lost.session), lost.name, Mode.NL, lost.serial)
         held._record.mark_granted({"fence": 0, "generation": 0})
         held._record.relied_on = True
         held._told(lost.session.closed or "daemon_gone")
@@ -341,7 +341,7 @@ class LockClient(Generic[H]):
 
     async def _explained(self, late: LockTimeout) -> LockTimeout:
         """Return the exception with the node's own reason, if other holders are not the only one."""
-        session = self.connection.session
+        session = self._connection.session
         if session is None or not late.timeout or late.reason != "held":
             return late
         probe = session.within(self._space).probe()
@@ -440,9 +440,9 @@ class LockClient(Generic[H]):
         held: H | LockRequest[H] | None = None
         if flags is NO_FLAGS and xid is None and keep is None and max_hold is None:
             if on_blocking is None and no_quorum == "wait":
-                held = acquire_plain(self.handle_class, self._session, claims, key, wanted, seconds, cache)
+                held = acquire_plain(self._handle_class, self._session, claims, key, wanted, seconds, cache)
             else:
-                held = take_cached(self.handle_class, self._session, claims, key, wanted, cache)
+                held = take_cached(self._handle_class, self._session, claims, key, wanted, cache)
         if isinstance(held, LockRequest):
             held = held.held if await held.arrives_valid() else await self._await_grant(claims, held, cache)
         elif held is None:
@@ -461,14 +461,14 @@ class LockClient(Generic[H]):
         tells: bool = False, sent: LockRequest[H] | None = None, max_hold: Timeout = None,
     ) -> Flow[H]:  # fmt: skip
         """The general path of ``acquire``."""
-        connection = self.connection
+        connection = self._connection
         choice = connection.keep if keep is None else checked_keep(keep)
         if (limit := None if max_hold is None else checked_max_hold(max_hold)) is not None:
             with refusals.refusing(name):
-                arguments.max_hold({"max_hold_us": 1, "cache": cache, **flags.args()})
+                arguments.max_hold({"max_hold_us": 1, "cache": cache, **flags._args()})
 
         def request(session: Session) -> Flow[H]:
-            held = self.handle_class(session, name, mode)
+            held = self._handle_class(session, name, mode)
             if tells:
                 held._record.tells = True
             if choice is not None:
@@ -485,7 +485,7 @@ class LockClient(Generic[H]):
             refusals.check_friendly(flags)
             # The end of a session does not withdraw a persistent lock: it may have left an orphan.
             repeat = not flags & (Flag.PERSISTENT | Flag.ORPHAN)
-        flow = self.attempt(request, claims, deadline, name, repeat, sent, no_quorum)
+        flow = self._attempt(request, claims, deadline, name, repeat, sent, no_quorum)
         return self._timed(claims.kind, name, flow) if connection.observers or not connection.session else flow
 
     def _await_grant(self, claims: Claims, sent: LockRequest[H], cache: bool | None) -> Flow[H]:
@@ -496,13 +496,13 @@ class LockClient(Generic[H]):
         async def nothing(_: Session) -> Self:
             return self
 
-        return await self.attempt(nothing, no_quorum=no_quorum)
+        return await self._attempt(nothing, no_quorum=no_quorum)
 
     async def _open_or_close(self) -> Self:
         try:
             return await self._open()
         except BaseException:
-            await self.connection.close()
+            await self._connection.close()
             raise
 
     async def _close(self) -> None:
@@ -515,14 +515,14 @@ class LockClient(Generic[H]):
         Closing a client twice is not an error. In a forked child, this method closes only the child's own session.
         """
         if self._root:
-            await self.connection.close()
-        elif (session := self.connection.session) is not None and not session.closed:
+            await self._connection.close()
+        elif (session := self._connection.session) is not None and not session.closed:
             session.within(self._space).close_space()  # kept locks may have moved there
         else:
-            self.connection.keeper.end_all("space_closed", self._space)
+            self._connection.keeper.end_all("space_closed", self._space)
 
     def __repr__(self) -> str:
-        session, kind = self.connection.session, type(self).__name__
+        session, kind = self._connection.session, type(self).__name__
         if session is None:
             return f"<dlm.{kind} not open>"
         welcome = session.channel.welcome
@@ -536,7 +536,7 @@ class LockClient(Generic[H]):
 def _has_made_way(claims: Claims) -> bool:
     """True if a request has given up its caller's previous lock. A move may have delayed that release behind it."""
     parts = [part for claim in claims if isinstance(claim, AnyHandle) for part in claim._parts]
-    return True in [part.serial in part._session.keeper.verdicts.made_way_for for part in parts]
+    return True in [part._serial in part._session.keeper.verdicts.made_way_for for part in parts]
 
 
 def _missed_the_stop(session: Session | None) -> bool:

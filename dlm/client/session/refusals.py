@@ -177,10 +177,10 @@ def with_holders(late: errors.LockTimeout, failed: BaseException | None, what: s
     ``what`` replaces the name of their lock, if that is internal to a recipe.
     """
     if isinstance(failed, RequestFailed) and (rows := failed.more.get("holders")):
-        late.holders = tuple(map(Holder.from_row, rows))
+        late.holders = tuple(map(Holder._from_row, rows))
         nodes, held = {row["node"]: row["node_name"] for row in rows}, failed.more["held"]
         which = "" if held == late.name else f"{what or repr(name_text(held))} is "
-        who = ", ".join(dict.fromkeys(holder.who_with(nodes) for holder in late.holders))
+        who = ", ".join(dict.fromkeys(holder._who_with(nodes) for holder in late.holders))
         late.args = (f"{late}; {which}held by {who}",)
     return late
 

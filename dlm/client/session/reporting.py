@@ -301,7 +301,7 @@ def _is_waiting(record: Record) -> bool:
 
 
 def _cause_of_wait(asked: Sequence[Reply]) -> str:
-    answers = [Why.from_answer(reply.result) for reply in asked if reply.result]
+    answers = [Why._from_answer(reply.result) for reply in asked if reply.result]
     causes = [each.text for why in answers for each in why.withheld if each.reason != "stable"]
     causes += filter(None, map(holders_text, answers))
     if not answers:

@@ -85,7 +85,7 @@ class LockRequest(Generic[H]):
                 args.pop("noqueue", None)
             if flags & Flag.PERSISTENT:
                 record.outlive_blocks()
-            args |= flags.args()
+            args |= flags._args()
         if record.tells:
             args["blocking"] = True
         if record.keep is not None and session.seed:
@@ -180,7 +180,7 @@ class LockRequest(Generic[H]):
         except LockTimeout:
             if self.reply.error is None:
                 raise
-            self.held.abandon()
+            self.held._abandon()
             return None
 
 
@@ -281,7 +281,7 @@ def _reuse(claims: Claims, kind: type[H], session: Session, key: Key, mode: Mode
             if session.observers:
                 session.connection.observe().reused(record)
             return held
-    held.abandon()
+    held._abandon()
     return None
 
 
@@ -326,5 +326,5 @@ async def first_answered(asked: Sequence[LockRequest[H]], deadline: Deadline) ->
     first = min(asked, key=lambda one: (not one.reply.settled, one.reply.error is not None))
     for one in asked:
         if one is not first:
-            one.held.abandon()
+            one.held._abandon()
     return first

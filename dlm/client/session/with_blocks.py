@@ -40,12 +40,12 @@ class Entry(Claims):
     def __eq__(self, other: object) -> bool:
         return self is other
 
-    def abandon(self) -> None:
+    def _abandon(self) -> None:
         """The block has ended in an exception, so it must not publish a value."""
         for claim in self[:]:
             if isinstance(claim, AnyHandle):
                 claim._discard_value()
-        super().abandon()
+        super()._abandon()
 
 
 def expect_entry(frame: FrameType) -> list[Entry]:
@@ -87,7 +87,7 @@ class _ExitNote(Note):
 
     def sweep(self) -> None:
         if (entry := getattr(self, "entry", None)) is not None:  # an interrupt may have struck before it was set
-            entry.abandon()
+            entry._abandon()
             self.open.discard(self)
 
 
@@ -173,7 +173,7 @@ class Block(ForThreads, ABC, Generic[T]):
                 vars(self).setdefault("_entries", []).append(entry)
             return value
         except BaseException:
-            entry.abandon()
+            entry._abandon()
             raise
 
     if TYPE_CHECKING:
@@ -196,5 +196,5 @@ class Block(ForThreads, ABC, Generic[T]):
         try:
             self._exit_entry(entry, error)
         except BaseException:
-            entry.abandon()
+            entry._abandon()
             raise

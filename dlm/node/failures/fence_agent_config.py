@@ -59,7 +59,7 @@ def agents_of(config: ClusterConfig) -> dict[int, Agent]:
     agents: dict[int, Agent] = {}
     delayed = False
     for name, table in section.named():
-        if name not in ids and not config.stored_peers:
+        if name not in ids and not config._stored_peers:
             section.fail(name, f"no node has this name; the nodes are {', '.join(ids)}")
         agent = _read(table, name)
         if name in ids:

@@ -35,7 +35,7 @@ class KeepTime:
         self._host = host
         self._lease = lease
         self.setting = 0  #: for locks that are kept from now on; 0: none is
-        self.longest = host.config.former_keep  #: of any handle that may be valid; the state directory has it
+        self.longest = host.config._former_keep  #: of any handle that may be valid; the state directory has it
         self.review_at = 0  #: until then ``longest`` does not fall: an older KEEP may be under way
         self._empty_until = 0  #: kept locks of a lost table may be valid until then
         self._why = ""

@@ -356,7 +356,7 @@ class Cluster(ABC):
         self._faults.append(f"{self.now:.3f} s  {text}")
 
     def _end(self, end: Callable[..., None], *nodes: str) -> None:
-        sessions = [client.connection.session for at, client in self._clients if at in nodes]
+        sessions = [client._connection.session for at, client in self._clients if at in nodes]
         end(*nodes)
         self._paused.difference_update(nodes)
         failure = f"the sessions of {', '.join(nodes)} did not close"

@@ -63,7 +63,7 @@ def daemon(channel: Any, monkeypatch: pytest.MonkeyPatch) -> Any:
 
     def connect(url: str | None = None, name: str = "", **more: Any) -> dlm.Client:
         channel.url = url
-        return dlm.Client.over(channel, clock_us=lambda: channel.now, **more)
+        return dlm.Client._over(channel, clock_us=lambda: channel.now, **more)
 
     monkeypatch.setattr(dlm, "connect", connect)
     return channel

@@ -103,7 +103,7 @@ def test_release_can_wait_for_delivery(channel: Any, locks: dlm.Client, in_threa
     thread = in_thread(lambda: held.release(wait=True))
     channel.wait_sent("unlock")
     assert thread.is_alive()
-    channel.answer(held.serial, {})
+    channel.answer(held._serial, {})
     thread.outcome()
 
 
@@ -157,7 +157,7 @@ def test_a_request_without_outcome_is_withdrawn_and_a_late_grant_ignored(channel
     assert channel.sent[-1] == ("unlock", {"h": h})
     channel.answer(h, channel.grant({"mode": 5}))
     assert channel.verbs() == ["lock", "unlock"]
-    assert not locks.session.handles()
+    assert not locks._latest_session.handles()
 
 
 @pytest.mark.usefixtures("impatient")

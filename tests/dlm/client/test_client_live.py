@@ -219,7 +219,7 @@ def test_a_candidate_outlives_its_daemon(cluster: LiveCluster) -> None:
     thread.start()
     cluster.wait(lambda: len(fences) == 1, "no first term")
     cluster.kill("a")
-    cluster.wait(lambda: locks.connection.failed_dials, "no attempt to connect")
+    cluster.wait(lambda: locks._connection.failed_dials, "no attempt to connect")
     cluster.restart("a")
     thread.join(LONG_S)
     assert not thread.is_alive()

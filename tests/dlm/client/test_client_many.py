@@ -53,8 +53,8 @@ def test_one_push_ends_all_locks_of_a_lockspace(channel: Any, locks: dlm.Client)
     assert held.valid
     channel.push("space_lost", space="default", reason="released")
     assert not held.valid
-    assert held.lost_reason == "released"
-    held.abandon()
+    assert held._lost_reason == "released"
+    held._abandon()
 
 
 def test_that_push_also_ends_a_grant_that_its_caller_has_not_seen_yet(channel: Any, locks: dlm.Client) -> None:

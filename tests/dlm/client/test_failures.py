@@ -32,7 +32,7 @@ def daemon(channel: Any, monkeypatch: pytest.MonkeyPatch) -> Any:
     channel.script["ls"] = lambda args: []
     channel.script["waiting"] = lambda args: [WAITING]
     monkeypatch.setattr(
-        dlm, "connect", lambda url=None, **more: dlm.Client.over(channel, clock_us=lambda: channel.now, **more)
+        dlm, "connect", lambda url=None, **more: dlm.Client._over(channel, clock_us=lambda: channel.now, **more)
     )
     return channel
 
@@ -112,7 +112,7 @@ def test_asyncio() -> None:
                     await locks.next_recovery()
             waiter = asyncio.ensure_future(locks.next_recovery())
             await asyncio.sleep(0)
-            locks.session._on_push("recover", RECOVERY)
+            locks._latest_session._on_push("recover", RECOVERY)
             assert (await waiter).node == 3
             with pytest.raises(dlm.InvalidRequest):
                 await locks.recovered(3)

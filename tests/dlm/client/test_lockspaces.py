@@ -33,7 +33,7 @@ def test_a_transaction_covers_all_spaces_of_the_session(node: vsync.Node) -> Non
     with dlm.Client(node) as locks:
         web = locks.space("web")
         with web.transaction() as tx:
-            assert web.session.identity(None)[0] == locks.session.identity(None)[0] == tx.xid
+            assert web._latest_session.identity(None)[0] == locks._latest_session.identity(None)[0] == tx.xid
 
 
 @pytest.mark.parametrize(
@@ -61,7 +61,7 @@ def test_every_refusal_is_a_typed_error(
 def test_a_session_whose_space_cannot_be_opened_is_closed(channel: Any, refused: Any) -> None:
     channel.script["space_create"] = lambda args: refused("permission", "no permission")
     with pytest.raises(PermissionError):
-        dlm.Client.over(channel, space="web")
+        dlm.Client._over(channel, space="web")
     assert channel.closed
 
 
@@ -75,7 +75,7 @@ def test_the_node_counts_the_time_out(node: vsync.Node) -> None:
     with dlm.Client(node) as one, dlm.Client(node) as two, one.acquire("x"):
         request = {"h": 900, "name": b"x", "mode": 5, "timeout_us": 50_000, "owner": 1}
         with pytest.raises(dlm.LockTimeout):
-            run(two.session.call("lock", request))
+            run(two._latest_session.call("lock", request))
         info = one.show("x")
         assert info is not None
         assert info.waiters == ()

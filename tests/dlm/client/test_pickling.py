@@ -48,7 +48,7 @@ def client(dlm_cluster):
 )
 def test_a_client_keeps_its_arguments(kind, options, tmp_path):
     def arguments(client):
-        own = client.connection
+        own = client._connection
         return repr((type(client), own.patience, own.keep, own.dropped, own._socket))
 
     travelled(kind(tmp_path / "socket", keep=1.0))
@@ -106,7 +106,7 @@ def test_clients_with_a_single_session_do_not_share_it(dlm_cluster):
 
 def test_clients_that_cannot_travel_refuse(three, locks):
     watched = dlm.Client()
-    watched.connection.on_state.append(print)
+    watched._connection.on_state.append(print)
     refusing = {three.client("a"): "embedded", dlm.AsyncClient(three.nodes["a"]): "embedded", locks: "open channel"}
     for client, cause in (refusing | {watched: "on_state"}).items():
         with pytest.raises(TypeError, match=cause):
@@ -167,7 +167,7 @@ def test_handles_refuse(client, clone):
 
 def test_a_shallow_copy_shares_the_session_and_the_locks(three, name):
     client = three.client("a")
-    assert copy.copy(client).connection is client.connection
+    assert copy.copy(client)._connection is client._connection
     assert copy.deepcopy({"locks": client})["locks"] is client
     lock = client.lock(name)
     held = lock.acquire()

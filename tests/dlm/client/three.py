@@ -21,7 +21,7 @@ PEERS = tuple(Peer(number, name, (f"127.0.0.1:{number}",)) for number, name in e
 
 def cached(locks: dlm.Client) -> bool:
     """True if a client has an idle lock that its node has not taken back."""
-    cache = locks.session.cache
+    cache = locks._latest_session.cache
     return any(map(cache.find, list(cache.idle)))
 
 

@@ -46,7 +46,7 @@ def test_the_handle_expires_by_its_own_clock():
     stage.locks.lockers[1].hold_limits.watching = False
     assert LIMIT_S - SLACK_S < held.remaining_hold <= LIMIT_S
     stage.cluster.advance(LIMIT_S - LEASE_S / 10)
-    assert held.lease_rest_s() <= held.remaining_hold
+    assert held._lease_rest_s() <= held.remaining_hold
     stage.until(lambda: calls)
     assert calls == [("max_hold", pytest.approx(end, abs=LEASE_S / 10))]
     assert (held.valid, held.suspended, held.remaining_hold) == (False, False, 0)
@@ -241,7 +241,7 @@ def test_a_drain_reports_a_short_keep_time_but_not_a_short_limit(limit_s, keep, 
     stage = KeepStage()
     limited(stage, limit_s=limit_s, keep=keep)
     operator = stage.program(1)
-    report = stage.call(operator, lambda: operator.client.attempt(lambda session: session.call("drain", {})))
+    report = stage.call(operator, lambda: operator.client._attempt(lambda session: session.call("drain", {})))
     assert report["keep_us"] == reported_s * 1e6
 
 
@@ -252,11 +252,11 @@ def test_a_drain_reports_a_short_keep_time_but_not_a_short_limit(limit_s, keep, 
 def test_the_library_and_the_node_refuse_cached_and_persistent_locks(options):
     stage = KeepStage()
     program = stage.program(1)
-    words = options["flags"].args() if "flags" in options else {"cache": True, "blocking": True}
+    words = options["flags"]._args() if "flags" in options else {"cache": True, "blocking": True}
     request = {"h": 99, "name": b"r", "mode": 5, "max_hold_us": 1, **words}
     for call in (
         lambda: program.client.acquire("r", max_hold=1, **options),
-        lambda: program.client.call("lock", request),
+        lambda: program.client._call("lock", request),
     ):
         error = stage.call(program, call)
         assert isinstance(error, dlm.InvalidRequest)
@@ -266,7 +266,7 @@ def test_the_library_and_the_node_refuse_cached_and_persistent_locks(options):
 def test_the_lock_cannot_become_persistent():
     stage = KeepStage()
     holder, held, _ = limited(stage)
-    request = {"h": held.serial, "mode": 5, "persistent": True}
+    request = {"h": held._serial, "mode": 5, "persistent": True}
     for call in (
         lambda: held.convert("EX", flags=dlm.Flag.PERSISTENT),
         lambda: held._session.call("convert", request),

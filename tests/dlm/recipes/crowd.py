@@ -47,7 +47,7 @@ class Traffic:
 
         monkeypatch.setattr(Session, "request", counted_request)
         monkeypatch.setattr(Window, "add", counted_add)
-        monkeypatch.setattr(Membership, "on_push", counted_push)
+        monkeypatch.setattr(Membership, "_on_push", counted_push)
 
     def count(self, verb):
         return self.verbs.count(verb)
@@ -65,7 +65,7 @@ class Crowd:
         self.layout, self.traffic = layout, Traffic(monkeypatch)
         self.sessions = SIZE if layout == "sessions" else 1
         self.bystander = three.client("a")
-        self.traffic.ignored.add(self.bystander.connection)
+        self.traffic.ignored.add(self.bystander._connection)
         self._pool, self._loop = ThreadPoolExecutor(SIZE), asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._loop.run_forever)
         self._thread.start()

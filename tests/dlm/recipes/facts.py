@@ -9,7 +9,7 @@ ROOT, ANN, BOB = 0, 1001, 1002
 class FactStage(DiskStage):
     def user(self, node=1, uid=ROOT, remote=False):
         program = self.program(node, remote)
-        program.uid, program.client.connection.patience = uid, None
+        program.uid, program.client._connection.patience = uid, None
         return program
 
     def result(self, call):

@@ -114,7 +114,7 @@ def test_one_node_can_have_all_parties_of_many_rounds(three: Any, name: str, in_
 )
 def test_the_node_refuses_a_malformed_party(three: Any, name: str, more: dict[str, Any]) -> None:
     args = {"h": 1 << 30, "name": f"{name}/barrier".encode(), "mode": 0, "parties": 2, **more}
-    reply = three.client("a").session.request("lock", args)
+    reply = three.client("a")._latest_session.request("lock", args)
     until(reply.done, "the reply")
     assert reply.error.code == "invalid"
 
@@ -237,7 +237,7 @@ def test_the_last_party_is_one_request_that_leaves_no_lock(three: Any, name: str
     waits = in_thread(lambda: three.client("a").barrier(name, 2).wait(LONG_S))
     arrived(three.client("a"), name, 1, "the first party")
     locks, args = three.client("b"), {"h": 1 << 30, "name": f"{name}/barrier".encode(), "mode": 0, "parties": 2}
-    reply = locks.session.request("lock", args)
+    reply = locks._latest_session.request("lock", args)
     until(reply.done, "the reply")
     assert reply.error is None
     assert waits.outcome() == 0
@@ -274,7 +274,7 @@ def test_a_party_that_arrives_without_a_quorum_waits_for_it(fragile: Any, name: 
 
     until(has_no_quorum, "the view without a quorum")
     waits = in_thread(lambda: locks.barrier(name, 2).wait(60))
-    until(lambda: locks.session.records(), "the request")
+    until(lambda: locks._latest_session.records(), "the request")
     fragile.hub.heal()
     assert {fragile.client("a").barrier(name, 2).wait(LONG_S), waits.outcome()} == {0, 1}
 

@@ -95,7 +95,7 @@ def test_after_a_loss_of_most_disks_a_counter_raises_until_that_is_accepted(stag
     assert [stage.once(use).code for use in (add(), add(HUGE), read)] == ["outdated"] * 3
 
     def accept(locks):
-        return locks.attempt(pins.accept_loss)
+        return locks._attempt(pins.accept_loss)
 
     assert isinstance(stage.once(accept, uid=ANN), dlm.PermissionDenied)
     assert [stage.once(accept), stage.once(accept), stage.once(add())] == [True, False, 2]

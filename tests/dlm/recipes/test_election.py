@@ -59,7 +59,7 @@ class Observer:
 
 
 def session(election: Election) -> int:
-    number: int = election._client.session.channel.welcome["session"]
+    number: int = election._client._latest_session.channel.welcome["session"]
     return number
 
 

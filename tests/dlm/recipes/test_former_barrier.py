@@ -77,8 +77,8 @@ def test_whoever_opens_it_and_dies_over_it(
     waits = in_thread(lambda: three.client("a").barrier(name, 2).wait(LONG_S))
     arrived(three.client("a"), name, 1, "the first party")
     last = three.client("c")
-    abandon = Notifier.abandon  # which rings
-    monkeypatch.setattr(Notifier, "abandon", lambda self: last.close() if self.farewell else abandon(self))
+    abandon = Notifier._abandon  # which rings
+    monkeypatch.setattr(Notifier, "_abandon", lambda self: last.close() if self.farewell else abandon(self))
     try:
         last.barrier(name, 2).wait(LONG_S)
     except dlm.DLMError:
@@ -110,7 +110,7 @@ def test_news_of_a_death_may_come_before_what_the_dead_did(three: Any, name: str
     waits = in_thread(lambda: locks.barrier(name, 2).wait(3 * LONG_S))
     arrived(locks, name, 1, "the first party")
     gate = opens.acquire(f"{name}/barrier", dlm.Mode.EX, LONG_S)
-    run(Notifier.open(Claims(), dies.session, "barrier", name.encode(), Deadline(LONG_S)))
+    run(Notifier.open(Claims(), dies._latest_session, "barrier", name.encode(), Deadline(LONG_S)))
     dies.close()
     until(lambda: (info := opens.show(f"{name}/barrier")) and info.converting, "the party comes to look")
     gate.convert(dlm.Mode.NL, value=STATE.pack(MAGIC, 2, 1))

@@ -67,7 +67,7 @@ def test_a_permit_that_is_lost_at_the_gate_is_not_entered(channel: Any, locks: d
     channel.script["convert"] = evicted
     with pytest.raises(dlm.LockLost), locks.semaphore("s", 1):
         pytest.fail("the block runs without a permit")
-    assert not locks.session.handles()
+    assert not locks._latest_session.handles()
 
 
 def test_the_next_waiter_of_a_session_takes_over_the_polling(
@@ -79,7 +79,7 @@ def test_the_next_waiter_of_a_session_takes_over_the_polling(
         raise KeyboardInterrupt
 
     def second() -> dlm.Permit:
-        until(lambda: locks.session.shared.get("gate watches"), "the first waiter")
+        until(lambda: locks._latest_session.shared.get("gate watches"), "the first waiter")
         return locks.semaphore(name, 1).acquire(LONG_S)
 
     locks = three.client("b")
@@ -89,7 +89,7 @@ def test_the_next_waiter_of_a_session_takes_over_the_polling(
         with pytest.raises(KeyboardInterrupt):
             locks.semaphore(name, 1).acquire(LONG_S)
         assert waiter.outcome().valid
-    assert not locks.session.shared["gate watches"]
+    assert not locks._latest_session.shared["gate watches"]
 
 
 @pytest.mark.parametrize("waiters", [1, 2])

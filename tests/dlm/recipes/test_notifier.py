@@ -83,7 +83,7 @@ def groups() -> Groups:
 
 @pytest.fixture
 def session(groups: Groups) -> Session:
-    return dlm.Client.over(groups, clock_us=lambda: 0).session
+    return dlm.Client._over(groups, clock_us=lambda: 0)._latest_session
 
 
 def opened(session: Session) -> Notifier:
@@ -117,17 +117,17 @@ def test_what_counts_and_what_does_not(groups: Groups, session: Session) -> None
 def test_users_share_and_the_last_one_leaves(groups: Groups, session: Session) -> None:
     one, two = opened(session), opened(session)
     assert one.heard is two.heard
-    two.abandon()
+    two._abandon()
     one.notify()
     groups.wait_sent("join", "send")
-    one.abandon()
+    one._abandon()
     groups.wait_sent("join", "send", "leave")
     assert opened(session).heard is not one.heard
 
 
 def test_a_join_waits_for_the_leave_before(groups: Groups, session: Session, in_thread: InThread) -> None:
     groups.answers = [{}, None]  # type: ignore[list-item]
-    opened(session).abandon()
+    opened(session)._abandon()
     groups.wait_sent("join", "leave")
     again = in_thread(lambda: opened(session))
     assert groups.sent == ["join", "leave"]
@@ -142,7 +142,7 @@ def test_a_leave_waits_for_a_join_that_was_given_up(groups: Groups, session: Ses
     with pytest.raises(dlm.LockTimeout, match="in time"):
         run(Notifier.open(claims, session, "barrier", b"g", Deadline(0.01)))
     groups.wait_sent("join")
-    claims.abandon()
+    claims._abandon()
     groups.pending.pop()({}, None)
     groups.wait_sent("join", "leave")
 
@@ -151,14 +151,14 @@ def test_a_refused_join_is_told(groups: Groups, session: Session) -> None:
     groups.answers = [RequestFailed("too_many", "the processes of this node are in too many groups")]
     with pytest.raises(dlm.DLMError, match="too many groups"):
         opened(session)
-    opened(session).abandon()
+    opened(session)._abandon()
 
 
 def test_a_full_queue_is_waited_for(groups: Groups, session: Session) -> None:
     notifier = opened(session)
     groups.answers = [RequestFailed("backpressure", "full"), RequestFailed("backpressure", "full")]
     notifier.notify()
-    notifier.abandon()
+    notifier._abandon()
     groups.wait_sent("join", "send", "send", "send", "leave")
 
 
@@ -170,7 +170,7 @@ def test_the_end_of_the_session_ends_all_waits(groups: Groups, session: Session,
         waits.outcome()
     with pytest.raises(dlm.NotConnected):
         opened(session)
-    notifier.abandon()
+    notifier._abandon()
 
 
 def test_names_are_short_and_differ() -> None:
@@ -192,14 +192,14 @@ def test_a_leave_is_repeated_when_the_node_has_no_room_for_it(groups: Groups, se
     """Else the session stays a member, and the node refuses each later join."""
     notifier = opened(session)
     groups.answers = [RequestFailed("backpressure", "full")]
-    notifier.abandon()
+    notifier._abandon()
     groups.wait_sent("join", "leave", "leave")
 
 
 def test_a_new_user_keeps_the_membership_whose_leave_was_refused(groups: Groups, session: Session) -> None:
     first = opened(session)
     groups.answers = [None]
-    first.abandon()
+    first._abandon()
     groups.wait_sent("join", "leave")
     second = Notifier(session, GROUP)
     second._groups.add(second)

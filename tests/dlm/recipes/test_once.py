@@ -177,9 +177,9 @@ def test_a_reset_repairs_a_record_that_another_program_has_overwritten(locks):
 def test_a_pin_is_not_described_as_a_process(locks):
     assert runs(locks, 0)
     assert "the pin of a stored value holds NL" in str(locks.why("job"))
-    assert [each.who_with({}) for each in locks.holders("job")] == ["the pin of a stored value"]
+    assert [each._who_with({}) for each in locks.holders("job")] == ["the pin of a stored value"]
     assert not locks.lock("job").locked()
-    on_web_page = one_lock.queue({}, flows.run(locks.call("show", {"name": b"job"})))
+    on_web_page = one_lock.queue({}, flows.run(locks._call("show", {"name": b"job"})))
     assert on_web_page["holders"] == []
 
 
@@ -188,7 +188,7 @@ def test_a_pin_is_not_described_as_a_process(locks):
 )
 def test_the_web_page_says_what_a_pin_is_for(locks, name, purpose):
     assert locks.once_per(name, HOUR, id)
-    row = flows.run(locks.call("show", {"name": name.encode()}))
+    row = flows.run(locks._call("show", {"name": name.encode()}))
     assert (pinned_for(row), bool(one_lock.job(row))) == (purpose, name == "job")
     assert Purpose.of(name.encode()).name.lower() in purpose
     locks.reset_once(name)

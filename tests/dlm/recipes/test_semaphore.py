@@ -82,7 +82,7 @@ def test_a_waiter_of_the_smaller_size_does_not_block_the_additional_permits(
 
 def sent_by_all(cluster: MemoryCluster) -> int:
     cluster.settle()
-    return sum(run(cluster.connect(node).session.call("stats", {}))["sent"] for node in "abc")
+    return sum(run(cluster.connect(node)._latest_session.call("stats", {}))["sent"] for node in "abc")
 
 
 @pytest.mark.parametrize("size", [1, 100])
@@ -126,7 +126,7 @@ def test_a_semaphore_does_not_overwrite_a_job_record(three: Any, name: str) -> N
     ],
 )
 def test_the_node_refuses_a_wrong_request_for_a_permit(three: Any, wrong: dict[str, Any]) -> None:
-    session = three.client("a").session
+    session = three.client("a")._latest_session
     with pytest.raises(dlm.InvalidRequest):
         run(session.call("lock", {"h": 1 << 30, "name": b"s/permits", "mode": 5, "permits": 1, **wrong}))
 

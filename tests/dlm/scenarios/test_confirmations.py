@@ -122,7 +122,7 @@ def test_a_handle_is_lost_if_it_is_resumed_in_a_weaker_mode(monkeypatch):
     monkeypatch.setattr("vsync.ring.ordering.window.RingWindow.confirmable", lambda ring, seq: seq)
     monkeypatch.setattr("tests.lab.ring.simulator.host.check_confirmed", lambda *_: None)
     stage, held = next((stage, held) for stage, held, confirmed in (conversion(2, n) for n in HOPS) if confirmed)
-    stage.until(lambda: held.lost_reason)
+    stage.until(lambda: held._lost_reason)
     assert held.lost.reason == "diverged"
     assert stage.result(stage.waiter(node=1)).valid
 

@@ -43,7 +43,7 @@ def test_a_longer_lease_is_forgotten_when_its_locks_have_ended() -> None:
     stage.change_lease(SHORT)
     stage.cluster.advance(7 * SHORT / 1e6)
     stage.restart(1, 2, 3)
-    assert [node.core.config.former_lease for node in stage.cluster] == [0, 0, 0]
+    assert [node.core.config._former_lease for node in stage.cluster] == [0, 0, 0]
 
 
 def test_the_last_disk_that_knows_a_longer_lease_is_lost() -> None:

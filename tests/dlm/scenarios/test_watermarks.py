@@ -49,7 +49,7 @@ class Story(KeepStage):
         program = self.program(node, remote=True)
         client = self.open(program, self.space)
         args = {"space": self.space, "name": b"r", "h": 100, "secret": self.secret, "move": self.moves}
-        reply = self.call(program, lambda: client.call("resume", args))
+        reply = self.call(program, lambda: client._call("resume", args))
         assert reply["fence"] == self.held.fence
         return reply
 
@@ -226,7 +226,7 @@ def test_the_watermark_covers_the_tokens_that_only_the_node_of_a_cached_lock_kno
 def test_the_reply_to_keep_and_the_push_kept_have_the_watermark(monkeypatch):
     story, pushed = Story(), []
     program, held = story.holder(remote=False, keep=False, space="a")
-    reply = story.call(program, lambda: held._session.call("keep", {"h": held.serial, "secret": os.urandom(16)}))
+    reply = story.call(program, lambda: held._session.call("keep", {"h": held._serial, "secret": os.urandom(16)}))
     story.call(program, held.release)
     host = story.locks.lockers[2].host
     push = host.push

@@ -58,7 +58,7 @@ class Daemons(NamedTuple):
 
     def statuses(self) -> list[dict[str, Any]]:
         """Return what ``vsync status`` would show of each node."""
-        return [client.session.channel.call("node", "status", {}) for client in self.clients]
+        return [client._latest_session.channel.call("node", "status", {}) for client in self.clients]
 
     def spent(self) -> Spent:
         """Return their work so far."""

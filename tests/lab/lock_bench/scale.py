@@ -185,7 +185,7 @@ def _grace_until(client: dlm.Client, waiter: Waiter) -> int:
     """Return when the grace period of a survivor ends, asked just after the other node was killed."""
     while waiter.waits:
         asked = boot_us()
-        left = client.session.channel.call("node", "status", {})["services"]["dlm"]["grants_wait_ms"]
+        left = client._latest_session.channel.call("node", "status", {})["services"]["dlm"]["grants_wait_ms"]
         if left:
             return asked + int(left) * 1000
         time.sleep(POLL_S)

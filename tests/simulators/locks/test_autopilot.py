@@ -80,7 +80,7 @@ def test_a_known_seed_finds_a_forbidden_handover(when, seed):
         assert run_seed(seed, Locks).rule == "AUTO-VOTE"
 
 
-@fails_with(reverted(KeepTime.__init__, "host.config.former_keep", "0"))
+@fails_with(reverted(KeepTime.__init__, "host.config._former_keep", "0"))
 @pytest.mark.parametrize("hosts", [1, 3])
 def test_a_new_cluster_waits_before_its_first_grant(hosts):
     assert has_locks(1)

@@ -166,8 +166,8 @@ def test_a_look_of_the_rules_changes_nothing_in_the_client() -> None:
     holder.stop(60_000_000)
     stage.begin(breaker, lambda: breaker.client.break_lock("r"))
     stage.until(lambda: not would_be_valid(held))
-    assert held.lost_reason is None
-    assert not held._session.registered[held.serial].told
+    assert held._lost_reason is None
+    assert not held._session.registered[held._serial].told
     assert not Belief(holder, held).over
     assert not held.valid
 

@@ -176,7 +176,7 @@ def test_a_quick_restart_excuses_no_loss(crashes):
 def test_the_release_of_a_kept_lock_must_return_without_a_quorum(leads):
     stage = JudgedStage()
     program = stage.program(1)
-    program.client.connection.keep = True
+    program.client._connection.keep = True
     stage.programs.running[program].append(task := Holding(program, b"r", leads))
     stage.call(program, task._take)
     stage.crash(2, 3)
@@ -188,7 +188,7 @@ def test_the_release_of_a_kept_lock_must_return_without_a_quorum(leads):
 def test_the_releases_at_the_end_of_a_run_hide_no_break_that_hangs():
     stage = JudgedStage()
     holder, rival = Holding(stage.program(1), b"r"), Rival(stage.program(2), b"r", breaks=True)
-    holder.program.client.connection.keep = True
+    holder.program.client._connection.keep = True
     stage.programs.running[holder.program].append(holder)
     stage.call(holder.program, holder._take)
     holder.call = ""

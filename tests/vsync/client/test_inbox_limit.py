@@ -157,7 +157,7 @@ def test_a_blocked_replica_survives_writes_but_not_other_messages_without_end(no
         with node.join("g", receive=False) as other:
             for _ in range(30):
                 other.send(bytes(10_000), wait=True, timeout=WAIT)
-                until(lambda: not writer._replica._calls.group.has_events())
+                until(lambda: not writer._replica._calls.group._has_events())
         until(lambda: members(node) == 1)
         go.set()
         with pytest.raises(vsync.VsyncError, match="unread"):

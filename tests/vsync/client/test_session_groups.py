@@ -71,7 +71,7 @@ def test_members_and_watchers_see_the_data(host):
 
 def test_a_closed_watch_still_gives_the_views_that_it_has_received(host):
     with host.watch("unread") as watch:
-        until(watch.has_events, "the first view")
+        until(watch._has_events, "the first view")
     assert [view.members for view in watch] == [()]
 
 

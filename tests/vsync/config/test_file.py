@@ -71,7 +71,7 @@ def test_the_three_node_example_is_right_for_each_node(tmp_path: Path, node: str
 
 
 def test_the_example_documents_the_defaults(tmp_path: Path) -> None:
-    assert load(write(tmp_path, (CONFIGS / "three-nodes.toml").read_text()), "a").cluster.settings == Settings()
+    assert load(write(tmp_path, (CONFIGS / "three-nodes.toml").read_text()), "a").cluster._settings == Settings()
 
 
 @pytest.mark.parametrize(

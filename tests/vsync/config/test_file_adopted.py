@@ -51,7 +51,7 @@ def test_a_host_knows_its_admission_even_if_its_file_still_lists_the_nodes(file)
     store(file, "n2")
     tables = [f'[[nodes]]\nid = {n}\nname = "n{n}"\naddress = "127.0.0.1:74{n}0"\n' for n in (1, 2, 3)]
     file.write_text(file.read_text() + "".join(tables))
-    assert load(file, 2).cluster.admitted_in == STORED.node_list.added_in(2) > 0
+    assert load(file, 2).cluster._admitted_in == STORED.node_list.added_in(2) > 0
 
 
 def test_the_next_start_is_judged_by_the_state_directory_of_the_file(file):

@@ -15,7 +15,7 @@ from vsync.types.views import RingId
 
 RECORD = StateRecord(11, (), RingId(8, 2), 77)
 WISHES = Wishes(("a:7410",), KEY, 3, 60_000, True, "n", ("b:7410",))
-SEEDS = ("a:7410",), KEY.secret, 3, 60_000, True, "n", ("b:7410",)
+SEEDS = ("a:7410",), KEY._secret, 3, 60_000, True, "n", ("b:7410",)
 
 
 def record_of(version):
@@ -42,7 +42,7 @@ def test_replicas_of_version_1_have_no_files():
 
 
 @pytest.mark.parametrize(
-    ("version", "more", "changes"), [(1, (), {}), (2, (5, KEY.secret), {"voters": 5, "literal": KEY})]
+    ("version", "more", "changes"), [(1, (), {}), (2, (5, KEY._secret), {"voters": 5, "literal": KEY})]
 )
 def test_old_seeds_let_the_host_vote(tmp_path, version, more, changes):
     sealed.write(tmp_path / "seeds", b"vsync-seeds-%d\n" % version, (*SEEDS, *more))

@@ -271,7 +271,7 @@ def test_a_node_outlives_the_loop_of_its_client() -> None:
         kept: list[LoopChannel] = []
 
         async def leave_it() -> None:
-            kept.append(await node.async_channel())
+            kept.append(await node._async_channel())
             kept[0].post("node", "watch", {})
 
         asyncio.run(leave_it())
@@ -284,8 +284,8 @@ def test_a_node_outlives_the_loop_of_its_client() -> None:
 async def test_a_node_that_does_not_run() -> None:
     node = vsync.Node(config=alone(), transport=MemoryHub().transport(1), services=[])
     with pytest.raises(NotConnected, match="has not been started"):
-        await node.async_channel()
+        await node._async_channel()
     with node:
-        (await node.async_channel()).close()
+        (await node._async_channel()).close()
     with pytest.raises(NotConnected):
-        await node.async_channel()
+        await node._async_channel()

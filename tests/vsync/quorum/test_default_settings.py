@@ -24,13 +24,13 @@ class Cluster(SimCluster):
     def upgrade(self, *nodes, named=None):
         """Restart the nodes with this release, and with a file that has only the ``named`` settings."""
         for node in nodes:
-            config = self[node].config.with_settings(Settings().changed(named or {}))
+            config = self[node].config._with_settings(Settings().changed(named or {}))
             self[node].config = replace(config, unset=frozenset({KEEP, ANSWER} - set(named or ())))
             self.restart_as(node, former=False)
 
     def go_back(self, *nodes):
         for node in nodes:
-            config = self[node].config.with_settings(Settings().changed({KEEP: 0, ANSWER: "delivery"}))
+            config = self[node].config._with_settings(Settings().changed({KEEP: 0, ANSWER: "delivery"}))
             self[node].config = replace(config, unset=None)
             self.restart_as(node, former=True)
 
@@ -49,7 +49,7 @@ class Cluster(SimCluster):
         self.together()
 
     def in_force(self):
-        (settings,) = {node.core.config.settings for node in self}
+        (settings,) = {node.core.config._settings for node in self}
         return settings.by_key()[KEEP], settings.answer
 
     def differences(self):
@@ -102,7 +102,7 @@ def test_one_file_that_sets_a_value_keeps_it(cluster):
 
 def test_lines_that_repeat_the_defaults_can_be_deleted_during_the_upgrade(cluster):
     for node in (1, 2, 3):
-        cluster[node].config = cluster[node].config.with_settings(Settings())
+        cluster[node].config = cluster[node].config._with_settings(Settings())
         cluster.restart_as(node, former=True)
     for node in (1, 2, 3):
         cluster.upgrade(node)
@@ -129,4 +129,4 @@ def test_the_defaults_come_when_the_last_node_of_0_6_0_is_removed(cluster):
     cluster[1].request(SESSION, 1, "nodes", "remove", {"node": 3})
     cluster.advance(5)
     assert replies[0].ok, replies
-    assert [cluster[node].core.config.settings for node in (1, 2)] == [Settings()] * 2
+    assert [cluster[node].core.config._settings for node in (1, 2)] == [Settings()] * 2

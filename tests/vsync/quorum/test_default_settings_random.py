@@ -108,7 +108,7 @@ class History(KeepStage):
             self.until(lambda: not host.up, 30)
         settings = Settings(TIMING).changed((FORMER if is_former else DEFAULTS) | named)
         unset = None if is_former else frozenset(DEFAULTS.keys() - named.keys())
-        host.config, host.former = replace(host.config.with_settings(settings), unset=unset), is_former
+        host.config, host.former = replace(host.config._with_settings(settings), unset=unset), is_former
         self.judge.starts(Member(node, host.incarnation + 1), is_former, named)
         host.start()
         self.pause()
@@ -189,7 +189,7 @@ class History(KeepStage):
         self.cluster[1].reform()
         self.together()
         assert {node.core.node_list for node in self.cluster} == {node_list}
-        assert {node.core.config.settings for node in self.cluster} == {node_list.settings}
+        assert {node.core.config._settings for node in self.cluster} == {node_list.settings}
 
 
 def run(seed):

@@ -62,7 +62,7 @@ def blocked(replica):
         released.wait(WAIT)
 
     calls.stepped.listeners.add(block)
-    calls.inbox.wake()
+    calls.inbox._wake()
     try:
         assert entered.wait(WAIT)
         yield

@@ -60,8 +60,8 @@ def test_a_success_is_not_confirmed_while_the_others_could_continue_without_it(n
     with stateless(nodes[1], name) as writer, stateless(nodes[2], name, apply=picky) as other:
         writer.sync(WAIT)
         group = calls_of(writer).group
-        ask = group.ask_states
-        monkeypatch.setattr(group, "ask_states", lambda verb, *rest: verb == "verdict" or ask(verb, *rest))
+        ask = group._ask_states
+        monkeypatch.setattr(group, "_ask_states", lambda verb, *rest: verb == "verdict" or ask(verb, *rest))
         with pytest.raises(vsync.Diverged):
             writer.write(b"disputed", WAIT)
         assert other.write(b"", WAIT) == 1
@@ -78,7 +78,7 @@ def test_a_stopped_member_is_named_and_delays_only_the_first_write_that_raises(n
                 writer.sync(0)
             with monkeypatch.context() as patch:
                 patch.setattr(applier, "SILENT_S", 0)
-                calls_of(writer).inbox.wake()
+                calls_of(writer).inbox._wake()
                 assert type(future.exception(WAIT)) is ValueError
             assert type(writer.submit(b"").exception(WAIT)) is ValueError
         assert stopped.write(b"a", WAIT) == 1

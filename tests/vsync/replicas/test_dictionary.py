@@ -201,7 +201,7 @@ def test_a_state_of_many_messages_reaches_a_joiner(nodes, name):
 def test_a_replica_whose_messages_are_refused_ends(nodes, name):
     with ReplicatedDict(nodes[1], name) as shared:
         shared.set("k", 1)
-        shared._replica._calls.group.send_buffer.end(vsync.Backpressure("refused"))
+        shared._replica._calls.group._send_buffer.end(vsync.Backpressure("refused"))
         with pytest.raises(vsync.VsyncError, match="has stopped: Backpressure"):
             until(lambda: shared.get("k") is None)  # the replica's thread has to notice it
 

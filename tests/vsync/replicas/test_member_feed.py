@@ -64,15 +64,15 @@ def test_a_write_that_a_slow_member_finds_in_a_checkpoint_has_lost_its_result(no
     with Log().open(nodes[1], name) as fast, log.open(nodes[1], name) as slow:
         slow.sync(WAIT)
         group = calls_of(slow).group
-        monkeypatch.setattr(group, "on_state_push", lambda *_: None)
+        monkeypatch.setattr(group, "_on_state_push", lambda *_: None)
         future = slow.submit(b"mine")
         until(lambda: member_of(fast).applier.index)
         with blocked(slow):
             for size in 1000, 2000, 4000:
                 total = fast.write(bytes(size), WAIT)
                 wait_for_checkpoint(fast)
-            monkeypatch.delattr(group, "on_state_push")
-            group.on_state_push("reset", {})
+            monkeypatch.delattr(group, "_on_state_push")
+            group._on_state_push("reset", {})
         assert type(future.exception(WAIT)) is vsync.ResultLost
         assert slow.write(b".", WAIT) == total + 1
     assert (log.text.count(b"mine"), slow.handed_over) == (1, True)

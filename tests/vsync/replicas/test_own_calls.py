@@ -80,16 +80,16 @@ def test_a_batch_that_is_sent_again_is_applied_once(nodes, name, monkeypatch, ar
     with log.open(nodes[1], name) as replica:
         replica.sync(WAIT)
         member = member_of(replica)
-        ask = member.link.group.ask_states
+        ask = member.link.group._ask_states
 
         def interrupt_each_first_attempt(verb, args, on_reply):
             if verb != "write" or args["serial"] in sent:
                 return ask(verb, args, on_reply)
             sent.append(args["serial"])
-            member.link.group.on_state_push("reset", {})
+            member.link.group._on_state_push("reset", {})
             return ask(verb, args, lambda *_: None) if arrives else None
 
-        monkeypatch.setattr(member.link.group, "ask_states", interrupt_each_first_attempt)
+        monkeypatch.setattr(member.link.group, "_ask_states", interrupt_each_first_attempt)
         assert [replica.write(data, WAIT) for data in (b"a", b"b", b"c")] == [1, 2, 3]
         replica.sync(WAIT)
     assert (log.text, replica.handed_over) == (b"abc", True)
@@ -104,11 +104,11 @@ def test_a_repetition_omits_the_write_that_was_given_up(nodes, name):
             group = member_of(replica).link.group
 
             def lose_it(*_):
-                del group.ask_states
+                del group._ask_states
                 futures[1].cancel()
-                group.on_state_push("reset", {})
+                group._on_state_push("reset", {})
 
-            group.ask_states = lose_it
+            group._ask_states = lose_it
             futures = [replica.submit(data) for data in (b"a", b"b", b"c")]
             return await futures[0], await futures[2]
 

@@ -16,7 +16,7 @@ class Stage:
         self.outbox, self.sizes, self.in_flight = Outbox(self.link, 0), [], None
         self.outbox.applier.is_settled = lambda index: True
 
-    def ask_states(self, verb, args, answer):
+    def _ask_states(self, verb, args, answer):
         self.sizes.append(len(args["writes"]))
         self.in_flight = args["serial"], answer
 

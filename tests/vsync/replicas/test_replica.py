@@ -169,7 +169,7 @@ def test_an_async_dictionary_takes_a_node_and_has_the_equivalent_calls(nodes, na
                 await shared["b"]
             with pytest.raises(TypeError, match="contains"):
                 _ = "a" in shared
-        assert shared._replica._calls.group.has_lost_session()
+        assert shared._replica._calls.group._has_lost_session()
 
     asyncio.run(main())
 

@@ -59,12 +59,12 @@ def test_close_finishes_the_checkpoint_that_the_last_write_has_made_due(nodes, n
     with Log().open(nodes[1], name) as replica:
         replica.sync(WAIT)
         calls, held = calls_of(replica), []
-        ask = calls.group.ask_states
+        ask = calls.group._ask_states
 
         def answer_writes_late(verb, args, on_reply):
             ask(verb, args, on_reply if verb != "write" else lambda *reply: held.append(partial(on_reply, *reply)))
 
-        monkeypatch.setattr(calls.group, "ask_states", answer_writes_late)
+        monkeypatch.setattr(calls.group, "_ask_states", answer_writes_late)
         replica.write(bytes(1000), WAIT)
         until(lambda: held)
         with ThreadPoolExecutor(1) as pool:

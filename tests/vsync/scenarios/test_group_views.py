@@ -54,7 +54,7 @@ def world():
 
 
 def read(member):
-    return list(iter(lambda: member.take(0), None))
+    return list(iter(lambda: member._take(0), None))
 
 
 def story(events):
@@ -109,7 +109,7 @@ def test_b2_a_member_whose_node_has_paused_sees_the_others_leave_and_join(world)
     watcher.request("group", *request, Reply().settle)
     world.cluster[3].pause()
     world.cluster.advance(4)
-    a.send_buffer.put(b"missed", "agreed")
+    a._send_buffer.put(b"missed", "agreed")
     world.cluster.advance(0.5)
     world.cluster[3].resume()
     world.heal()
@@ -125,7 +125,7 @@ def test_b3_a_merge_gives_one_view_that_names_the_parts(world):
     before = [read(member)[-1] for member in members]
     world.cluster.heal()
     for number in range(400):
-        members[number % 3].send_buffer.put(b"%d" % number, "agreed")
+        members[number % 3]._send_buffer.put(b"%d" % number, "agreed")
         world.cluster.advance(0.005)
     world.heal()
     streams = [read(member) for member in members]
@@ -156,7 +156,7 @@ def test_b3_a_program_that_joins_just_after_its_nodes_start_is_no_founder(world,
 
 def test_a_node_that_stops_in_order_first_gives_the_others_what_was_sent(world):
     a, _, c = world.members()
-    c.send_buffer.put(bytes(1 << 20), "agreed")
+    c._send_buffer.put(bytes(1 << 20), "agreed")
     world.cluster[3].leave()
     world.cluster.advance(3)
     first, *views = read(a)

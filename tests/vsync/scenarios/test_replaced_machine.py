@@ -27,7 +27,7 @@ def replaced_after_an_override(policy="majority"):
 def replaced_and_stopped():
     """Node 3 has been replaced, and its successor is off. Also return the version that admitted the first host."""
     cluster = Cluster(3)
-    sim, first_admission = cluster.sim, cluster.sim[3].config.admitted_in
+    sim, first_admission = cluster.sim, cluster.sim[3].config._admitted_in
     sim.crash(3)
     sim.advance(1)
     cluster.stores.join(sim[1], 3)
@@ -111,7 +111,7 @@ def test_a_host_that_was_replaced_before_its_first_start_stays_out_at_the_addres
     sim = cluster.sim
     successor, view = sim[3].config, sim[1].view.id
     new_disk = swap_disk(sim[3], StateRecord(0).encode())
-    sim[3].config = replace(successor, admitted_in=first_admission)
+    sim[3].config = replace(successor, _admitted_in=first_admission)
     with monkeypatch.context() as patch:
         patch.setattr(node_lists, "on_node_list", lambda *_: None)
         sim.restart(3)
@@ -129,7 +129,7 @@ def test_a_host_that_was_replaced_before_its_first_start_learns_that_and_forms_n
     cluster, first_admission = replaced_and_stopped()
     sim = cluster.sim
     swap_disk(sim[3], StateRecord(0).encode())
-    sim[3].config = replace(sim[3].config, admitted_in=first_admission)
+    sim[3].config = replace(sim[3].config, _admitted_in=first_admission)
     sim.restart(3)
     sim.advance(1)
     view = sim[3].view.id
@@ -144,7 +144,7 @@ def test_a_joined_disk_that_is_added_again_after_an_override_completes_the_list(
     cluster = Cluster(3)
     sim = cluster.sim
     listed = sim[1].core.node_list
-    sim[2].config = replace(sim[2].config, admitted_in=listed.added_in(2))
+    sim[2].config = replace(sim[2].config, _admitted_in=listed.added_in(2))
 
     def call(*request):
         sim.disturbed()

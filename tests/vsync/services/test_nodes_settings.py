@@ -48,7 +48,7 @@ class Cluster(SimCluster):
         return replies[0].data if replies[0].ok else replies[0].data["code"]
 
     def in_force(self, what: Callable[[Settings], Any]) -> set[Any]:
-        return {what(node.core.engine.config.settings) for node in self}
+        return {what(node.core.engine.config._settings) for node in self}
 
 
 def lease(settings: Settings) -> int:

@@ -127,7 +127,7 @@ def test_a_key_does_not_show_itself() -> None:
 
 def test_purposes_and_keys_are_apart() -> None:
     one, two = ClusterKey(bytes(32)), ClusterKey(bytes(31) + b"\1")
-    derived = {key.derive(purpose, context) for key in (one, two) for purpose in "ab" for context in (b"", b"x")}
+    derived = {key._derive(purpose, context) for key in (one, two) for purpose in "ab" for context in (b"", b"x")}
     assert len(derived) == 8
     with pytest.raises(ConfigError, match="32 bytes, not 31"):
         ClusterKey(bytes(31))

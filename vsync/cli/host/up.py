@@ -220,13 +220,13 @@ def revoke(url: str | None, as_json: bool) -> int:
 def _secret_to_set(url: str | None, file: str | None) -> bytes:
     given = read_secret(file, _SECRET_FILE)
     if given.literal is None:
-        return given.key.secret
+        return given.key._secret
     with connect(url, "vsync") as client:
         present = manage(client, "autopilot")
     key = given.key_for(present)
     if given.literal.fingerprint == present["secret"]:
         tell(f"Warning: {TAKEN_LITERALLY}.")
-    return key.secret
+    return key._secret
 
 
 def _ask(url: str | None, as_json: bool, verb: str, **args: Any) -> int:

@@ -58,7 +58,7 @@ class Autopilot:
     @property
     def row(self) -> tuple[Any, ...]:
         """The form in which it is stored. It contains the secret."""
-        secret = self.secret and self.secret.secret
+        secret = self.secret and self.secret._secret
         more = (self.voters, self.manual) if self.voters else ()
         return secret, self.expect, self.remove_after_ms, self.revoked, self.retired, self.stopping, *more
 

@@ -75,7 +75,7 @@ class KeyStore:
     def packed(self) -> bytes:
         """The bytes that are stored and sent. They show the secrets."""
         three = self.keys.key, self.keys.next_key, self.keys.previous_key
-        keys = [key and key.secret for key in three]
+        keys = [key and key._secret for key in three]
         rows = self.clients, self.invitations, self.due
         version, more = self.version, [self.autopilot.row] if self.autopilot else []
         packed: bytes = msgpack.packb((version, self.serial, self.cluster, keys, self.node_pem, *rows, *more))

@@ -84,8 +84,8 @@ class Wishes:
     def write(self, state_dir: Path) -> None:
         """Raises ``StateDirectoryError``."""
         rest = self.expect, self.remove_after_ms, self.leave_on_stop, self.name, self.addresses, self.voters
-        literal = self.literal and self.literal.secret
-        sealed.write(state_dir / FILE, _MAGIC, (self.seeds, self.secret.secret, *rest, literal, self.no_vote))
+        literal = self.literal and self.literal._secret
+        sealed.write(state_dir / FILE, _MAGIC, (self.seeds, self.secret._secret, *rest, literal, self.no_vote))
 
 
 def _decode(data: bytes) -> Any:

@@ -65,17 +65,17 @@ def roster_shown(certificate: bytes) -> Roster | None:
 
 def member_secret(key: ClusterKey) -> bytes:
     """Return what a node shows at another node's join port."""
-    return key.derive("join member")
+    return key._derive("join member")
 
 
 def invitation_secret(key: ClusterKey, number: bytes) -> bytes:
     """Return what a new host shows there."""
-    return key.derive("join invitation", number)[:SECRET_BYTES]
+    return key._derive("join invitation", number)[:SECRET_BYTES]
 
 
 def seeker_secret(join_secret: ClusterKey) -> bytes:
     """Return what a seeker shows there. The join secret cannot be calculated from it."""
-    return join_secret.derive("join seeker")
+    return join_secret._derive("join seeker")
 
 
 def pin_of(key: ClusterKey) -> bytes:
@@ -146,7 +146,7 @@ def caller_context() -> ssl.SSLContext:
 
 
 def _private(key: ClusterKey) -> Ed25519PrivateKey:
-    return Ed25519PrivateKey.from_private_bytes(key.derive("join port"))
+    return Ed25519PrivateKey.from_private_bytes(key._derive("join port"))
 
 
 def _pin(public: CertificatePublicKeyTypes) -> bytes:

@@ -108,7 +108,7 @@ class OwnNode:
     @property
     def settings(self) -> Settings:
         """The settings in force."""
-        return self._core.config.settings
+        return self._core.config._settings
 
     @property
     def addresses(self) -> tuple[str, ...]:

@@ -131,8 +131,8 @@ class Supervisor:
     def channel(self, name: str) -> Channel:
         return self._running().channel(name)
 
-    async def async_channel(self, name: str) -> LoopChannel:
-        return await self._running().async_channel(name)
+    async def _async_channel(self, name: str) -> LoopChannel:
+        return await self._running()._async_channel(name)
 
     def _running(self) -> RunningNode:
         if (node := self._node) is None:

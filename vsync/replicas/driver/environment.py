@@ -58,7 +58,7 @@ class Runtime(ABC):
 
     @abstractmethod
     async def take(self, inbox: Inbox, timeout: float | None) -> Event | None:
-        """Wait for the next event, like ``Inbox.take``."""
+        """Wait for the next event, like ``Inbox._take``."""
 
 
 class ProcessRuntime(Runtime):

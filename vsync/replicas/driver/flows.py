@@ -63,7 +63,9 @@ class Driver:
 
     def stop(self, cause: BaseException) -> Reply:
         """Fail all calls and leave. Return the reply to the leave. ``run`` must not step again."""
-        left = self.calls.group.gone = self.calls.leave()  # first: a caller may answer its error with a new replica
+        left = self.calls.group._gone = (
+            self.calls.leave()
+        )  # first: a caller may answer its error with a new replica
         self.calls.end(cause)
         return left
 
@@ -97,7 +99,7 @@ class Driver:
         finally:
             if not reply.settled:
                 call.give_up()
-                calls.inbox.wake()  # ``close`` may be waiting for it
+                calls.inbox._wake()  # ``close`` may be waiting for it
         return reply
 
     async def resume(self, timeout: float | None) -> Reply:

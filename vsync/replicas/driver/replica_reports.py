@@ -38,8 +38,8 @@ def answer_surveys(group: Membership, member: Member) -> None:
         fields = _Report(member.state, member.applier.own_version, member.generation, *lengths)
         return bytes(msgpack.packb(fields))
 
-    group.reporter = report
-    group.report()
+    group._reporter = report
+    group._report()
 
 
 def survey(channel: Channel, timeout: float) -> list[ReplicaRow] | None:

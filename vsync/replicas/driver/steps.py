@@ -107,7 +107,7 @@ class Calls:
     @property
     def current(self) -> bool:
         """As ``Replica.current``. It notices a lost connection even while ``apply`` blocks."""
-        is_cut_off = self.error or self.group.send_buffer.failure
+        is_cut_off = self.error or self.group._send_buffer.failure
         return self.member.current and not is_cut_off and not self.succession.superseded
 
     @property
@@ -138,7 +138,7 @@ class Calls:
             self.member.outbox.add(call, is_submitted)
         if self.error is not None:  # either this sees the end, or the end sees the call
             self.member.outbox.fail([call], self.error)
-        self.inbox.wake()
+        self.inbox._wake()
         return call
 
     def sync_directly(self, timeout: float | None) -> bool:
@@ -154,7 +154,7 @@ class Calls:
             return False
         try:
             self._reads_directly = True
-            self.group.ask_states_and_wait("sync", reply, seconds)
+            self.group._ask_states_and_wait("sync", reply, seconds)
         finally:
             self._reads_directly = False
         if reply.result is None:
@@ -214,7 +214,7 @@ class Calls:
         try:
             self.member.act(now)
         except NotConnected:
-            if not self.group.has_lost_session():  # otherwise the stream raises it, after its remaining events
+            if not self.group._has_lost_session():  # otherwise the stream raises it, after its remaining events
                 raise
         self._busy = finished + self._now() - now, None
         succession.in_step = False
@@ -236,8 +236,8 @@ class Calls:
 
     def _refusal(self) -> Exception | None:
         """Return the error with which the node has refused a message, although the session is still open."""
-        failure = self.group.send_buffer.failure
-        if failure is None or isinstance(failure, NotMember) or self.group.has_lost_session():
+        failure = self.group._send_buffer.failure
+        if failure is None or isinstance(failure, NotMember) or self.group._has_lost_session():
             return None
         return failure
 
@@ -267,20 +267,20 @@ class Calls:
             raise Ended
 
     def _use(self, group: Membership) -> None:
-        group.confirms = True
+        group._confirms = True
         answer_surveys(group, self.member)
-        group.send_buffer.changed.listeners.add(lambda: group.wake() if group.send_buffer.failure else None)
+        group._send_buffer.changed.listeners.add(lambda: group._wake() if group._send_buffer.failure else None)
         self.group = group
         self.inbox = group
 
     def _wake(self) -> None:
-        self.inbox.wake()
+        self.inbox._wake()
 
     def _may_reconnect(self) -> bool:
         return self._options.reconnect and not self._redial.has_stopped()
 
     def _was_disconnected(self) -> bool:
-        return self._may_reconnect() and (self.group.has_lost_session() or self._has_detached)
+        return self._may_reconnect() and (self.group._has_lost_session() or self._has_detached)
 
     def _superseded_error(self) -> NotConnected:
         return NotConnected(f"this program has opened another replica of {self.group.name!r} in place of this one")
@@ -291,13 +291,13 @@ class Calls:
         """Stop reconnecting. The caller then calls ``leave``."""
         self._leaving = True
         self._leave_by = self._leave_by or self._now() + FINISH_S
-        self.inbox.wake()
+        self.inbox._wake()
 
     def leave(self) -> Reply:
         """Leave the group once all messages are sent. Errors do not matter: each write has its own answer."""
         group, left = self.group, self._left
         if left is None or left[0] is not group:  # the refusal of a second request would cut off the last events
-            left = self._left = group, group.start_leaving()
+            left = self._left = group, group._start_leaving()
         return left[1]
 
     def end(self, cause: BaseException) -> None:
@@ -446,7 +446,7 @@ class Rejoin:
         self._due = now + PATIENCE_S
         self._refusal = ""
         self._attempt: tuple[SessionGroups, Membership, Reply] | None = None
-        redial.changed.listeners.add(self.inbox.wake)
+        redial.changed.listeners.add(self.inbox._wake)
 
     def poll(self) -> Membership | None:
         """Return the new membership, if there is one. Raises if there will never be one."""
@@ -478,7 +478,7 @@ class Rejoin:
         """Return why there is no membership, for people."""
         if self._attempt is not None:
             return "its node has not yet let it join again"
-        return self._redial.failure or self._refusal or str(self._former.send_buffer.failure)
+        return self._redial.failure or self._refusal or str(self._former._send_buffer.failure)
 
     def error(self) -> NotConnected:
         """Return the error of a call that cannot wait any longer."""
@@ -486,7 +486,7 @@ class Rejoin:
 
     def close(self) -> None:
         """Stop trying."""
-        self._redial.changed.listeners.discard(self.inbox.wake)
+        self._redial.changed.listeners.discard(self.inbox._wake)
         if self._attempt is not None:
             session, group, reply = self._attempt
             session.undo_join(group, reply)
@@ -501,5 +501,5 @@ class Rejoin:
         except NotConnected:
             return
         self._attempt = session, group, reply
-        reply.then(self.inbox.wake)
+        reply.then(self.inbox._wake)
         session.channel.request("group", verb, args, reply.settle)

@@ -55,11 +55,11 @@ class CorosyncTransport(RedundantLinks, Hosted):
 
     def __init__(self, config: ClusterConfig, options: TransportConfig, libraries: Libraries | None = None) -> None:
         counters = "auth_failures", "corosync_connections"
-        super().__init__(replace(config, peers=_one_link(config.peers)), (), options.keys, counters)
+        super().__init__(replace(config, peers=_one_link(config.peers)), (), options._keys, counters)
         connect = partial(Connection, libraries or load(), f"vsync/{config.cluster}", config.node)
         self.packet_bytes = PACKET_BYTES
         self.timing = lambda: config.timing
-        self._envelopes = Envelopes(options.keys, config.node, self._defer, self._proven)
+        self._envelopes = Envelopes(options._keys, config.node, self._defer, self._proven)
         self._envelopes.admit(frozenset(self._peers))
         self._connection: Connection | None = None
         self._outbox = Outbox()

@@ -114,8 +114,8 @@ class Dialer(ABC, Generic[S]):
                 self._socket = "" if self.url else parse(url_of(node)).path
         else:
             self.moves = False
-            self.node_rejoins = getattr(node, "rejoins", self.node_rejoins)
-            self._node_runs = getattr(node, "is_running", bool)
+            self.node_rejoins = getattr(node, "_rejoins", self.node_rejoins)
+            self._node_runs = getattr(node, "_is_running", bool)
 
     def state(self) -> tuple[str, str]:
         """Return ``offline``, ``open``, ``suspended`` or ``closed``, and the reason."""

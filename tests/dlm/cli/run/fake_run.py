@@ -52,7 +52,7 @@ def main() -> int:
             threading.Thread(target=_lose, args=(channel, Path(lose)), daemon=True).start()
         if suspend := os.environ.get("FAKE_SUSPEND"):
             threading.Thread(target=_suspend, args=(channel, Path(suspend)), daemon=True).start()
-        return dlm.Client.over(channel, clock_us=lambda: channel.now)
+        return dlm.Client._over(channel, clock_us=lambda: channel.now)
 
     if os.environ.get("FAKE_OTHER_USER"):
         os.killpg = os.kill = _not_permitted

@@ -20,7 +20,7 @@ def test_a_slow_first_connection_is_no_trouble_and_a_failed_one_is_reported_once
     said, connection = [], Connecting()
     for name, value in {"QUIET_S": 0.001, "AGAIN_S": 0.001, "say": said.append}.items():
         monkeypatch.setattr(locked_command, name, value)
-    with locked_command.explaining(SimpleNamespace(connection=connection), b"job"):
+    with locked_command.explaining(SimpleNamespace(_connection=connection), b"job"):
         until(lambda: said or connection.looks > 3, "some looks")
         assert said == []
         connection._failure, before = OSError("refused"), connection.looks

@@ -20,7 +20,7 @@ def cancelling() -> int:
 
 def lose(channel: LoopFake, *held: dlm.AsyncHeld, reason: str = "evicted") -> None:
     for one in held:
-        channel.push("lost", h=one.serial, reason=reason)
+        channel.push("lost", h=one._serial, reason=reason)
 
 
 async def ever() -> None:
@@ -75,7 +75,7 @@ async def test_a_body_that_is_not_cancelled_is_left_alone() -> None:
         channel.end("connection reset")
         await turns()
         assert cancelling() == 0
-        assert not locks.session.watch._entries
+        assert not locks._latest_session.watch._entries
 
 
 @in_loop
@@ -386,11 +386,11 @@ async def test_it_is_entered_once_and_by_a_task() -> None:
         guard = held.cancel_on_lost()
         async with guard:
             with pytest.raises(RuntimeError, match="entered only once"):
-                guard.start()
+                guard._start()
         failed: list[dict[str, Any]] = []
         loop = asyncio.get_running_loop()
         loop.set_exception_handler(lambda loop, context: failed.append(context))
-        loop.call_soon(held.cancel_on_lost().start)
+        loop.call_soon(held.cancel_on_lost()._start)
         await turns()
         assert "inside an asyncio task" in str(failed[0]["exception"])
 

@@ -113,7 +113,7 @@ async def test_a_request_without_outcome_is_withdrawn_and_a_late_grant_ignored()
         assert channel.sent[-1] == ("unlock", {"h": h})
         channel.answer(h, channel.grant({"mode": 5}))
         assert channel.verbs() == ["lock", "unlock"]
-        assert not locks.session.handles()
+        assert not locks._latest_session.handles()
 
 
 @pytest.mark.usefixtures("impatient")
@@ -255,7 +255,7 @@ async def test_release_can_be_waited_for_and_given_up() -> None:
             assert not task.done()
             if give_up:
                 await cancelled(task)
-            channel.answer(held.serial, {})
+            channel.answer(held._serial, {})
         await turns()
         assert channel.verbs() == ["lock", "unlock"] * 2
 
@@ -286,7 +286,7 @@ async def test_a_release_while_another_task_converts(wait: bool) -> None:
         await channel.sent_once("convert")
         releasing = asyncio.create_task(held.release(wait))
         await channel.sent_once("unlock")
-        channel.answer(held.serial, RequestFailed("canceled", "withdrawn"))
+        channel.answer(held._serial, RequestFailed("canceled", "withdrawn"))
         with pytest.raises(dlm.LockCancelled):
             await converting
         await releasing
@@ -308,7 +308,7 @@ async def test_converting_and_the_value_block() -> None:
         assert held.fence > before
         held.value = b"42"
         await held.release()
-        assert channel.last("unlock") == {"h": held.serial, "valblk": True, "value": b"42"}
+        assert channel.last("unlock") == {"h": held._serial, "valblk": True, "value": b"42"}
 
 
 @pytest.mark.parametrize("granted", [False, True])
@@ -323,7 +323,7 @@ async def test_a_cancelled_conversion_is_withdrawn_and_the_handle_learns_its_mod
             await held.convert(dlm.Mode.NL)
         await cancelled(task)
         assert channel.verbs()[-1] == "cancel"
-        channel.answer(held.serial, channel.grant({"mode": 5}) if granted else RequestFailed("canceled", "so"))
+        channel.answer(held._serial, channel.grant({"mode": 5}) if granted else RequestFailed("canceled", "so"))
         assert held.mode is (dlm.Mode.EX if granted else dlm.Mode.PR)
         await held.release()
 
@@ -335,7 +335,7 @@ async def test_a_cancellation_is_not_replaced_by_a_loss() -> None:
         channel.script["convert"] = lambda args: channel.PENDING
         task = asyncio.create_task(held.convert(dlm.Mode.EX))
         await channel.sent_once("convert")
-        channel.push("lost", h=held.serial, reason="evicted")
+        channel.push("lost", h=held._serial, reason="evicted")
         await cancelled(task)
 
 
@@ -346,8 +346,8 @@ async def test_a_conversion_that_fails_since_the_lock_is_lost_says_so() -> None:
         channel.script["convert"] = lambda args: channel.PENDING
         task = asyncio.create_task(held.convert(dlm.Mode.EX))
         await channel.sent_once("convert")
-        channel.push("lost", h=held.serial, reason="evicted")
-        channel.answer(held.serial, RequestFailed("lost", "the lock was lost"))
+        channel.push("lost", h=held._serial, reason="evicted")
+        channel.answer(held._serial, RequestFailed("lost", "the lock was lost"))
         with pytest.raises(dlm.LockLost) as caught:
             await task
         assert caught.value.reason == "evicted"
@@ -399,7 +399,7 @@ async def test_several_without_a_lease_are_given_back() -> None:
         with pytest.raises(dlm.LockTimeout, match="the node has no lease"):
             await locks.acquire_all("a", "b", timeout=0.02)
         assert channel.verbs() == ["lock_all", "unlock_all"]
-        assert all(handle.released for handle in locks.session.handles())
+        assert all(handle.released for handle in locks._latest_session.handles())
         gc.collect()  # nobody complains of a handle that was not released
 
 
@@ -413,8 +413,8 @@ async def test_a_part_that_converts_is_released_with_the_others() -> None:
         await channel.sent_once("convert")
         await held.release()
         assert held.released
-        assert channel.last("unlock_all") == {"locks": [{"h": held["a"].serial}, {"h": held["b"].serial}]}
-        channel.answer(held["b"].serial, RequestFailed("canceled", "withdrawn"))
+        assert channel.last("unlock_all") == {"locks": [{"h": held["a"]._serial}, {"h": held["b"]._serial}]}
+        channel.answer(held["b"]._serial, RequestFailed("canceled", "withdrawn"))
         with pytest.raises(dlm.LockCancelled):
             await task
         assert channel.verbs() == ["lock_all", "convert", "unlock_all"]
@@ -488,7 +488,7 @@ async def test_handles_are_marked_lost_before_the_channel_is_closed() -> None:
         close()
 
     channel.close = look_and_close  # type: ignore[method-assign]
-    async with dlm.AsyncClient.over(channel, clock_us=lambda: channel.now) as locks:
+    async with dlm.AsyncClient._over(channel, clock_us=lambda: channel.now) as locks:
         held = await locks.acquire("x")
         await locks.close()
     assert seen == [("session_closed", 1)]

@@ -101,6 +101,6 @@ async def test_a_storm_of_cancellations_leaves_nothing(node: vsync.Node, seed: i
             )
         assert not writing
         await nobody(one, "a", "b", "c")
-        assert not one.session.watch._entries
+        assert not one._latest_session.watch._entries
         async with one.lock("a"), two.lock("b"):
             pass

@@ -144,7 +144,7 @@ async def test_a_candidate_outlives_its_daemon(cluster: LiveCluster) -> None:
     leads = asyncio.create_task(lead_for_ever())
     await soon(lambda: fences, "the first term", LONG_S)
     cluster.kill("a")
-    await soon(lambda: locks.connection.failed_dials, "an attempt to connect", LONG_S)
+    await soon(lambda: locks._connection.failed_dials, "an attempt to connect", LONG_S)
     cluster.restart("a")
     await soon(lambda: len(fences) > 1, "the next term", LONG_S)
     leads.cancel()

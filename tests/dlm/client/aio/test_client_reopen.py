@@ -18,7 +18,7 @@ class Node:
         self.answers = asyncio.Event()
         self.answers.set()
 
-    async def async_channel(self, name: str = "") -> LoopFake:
+    async def _async_channel(self, name: str = "") -> LoopFake:
         await self.answers.wait()
         self.channels.append(channel := LoopFake())
         channel.page = (1, 1 << 62)
@@ -66,11 +66,11 @@ async def test_a_state_is_reported_once_after_opening_again() -> None:
     locks, states = dlm.AsyncClient(Node()), list[str]()
     locks.on_state(lambda state, _: states.append(state))
     async with locks:
-        watch = locks.watch
+        watch = locks._watch
         await soon(lambda: states)
     await locks.close()
     async with locks:
-        assert locks.watch is watch
+        assert locks._watch is watch
     await locks.close()
     await soon(lambda: states[-1] == "closed")
     assert all(one != two for one, two in pairwise(states))

@@ -126,7 +126,7 @@ def test_hundreds_of_loops_leave_nothing_behind(site, locks, run):
 
     async def request():
         async with lock:
-            objects.update([asyncio.get_running_loop(), locks.connection, locks.session])
+            objects.update([asyncio.get_running_loop(), locks._connection, locks._latest_session])
 
     def resources():
         return descriptors(), threading.active_count(), len(os.listdir(f"/proc/{site.cluster['a'].pid}/fd"))
@@ -141,7 +141,7 @@ def test_hundreds_of_loops_leave_nothing_behind(site, locks, run):
     gc.disable()
     try:
         with ThreadPoolExecutor(4) as pool:
-            list(pool.map(run, [request] * (effort(50, 200) if locks.connection.url else 200)))
+            list(pool.map(run, [request] * (effort(50, 200) if locks._connection.url else 200)))
         until(connection_threads_have_ended)
         until(lambda: all(now <= then for now, then in zip(resources(), before, strict=True)))
     finally:
@@ -154,14 +154,14 @@ def test_hundreds_of_loops_leave_nothing_behind(site, locks, run):
 def test_loops_that_are_never_closed_do_not_accumulate_sessions(locks):
     async def request():
         await visit(locks.lock("x"))
-        return locks.session
+        return locks._latest_session
 
     with contextlib.ExitStack() as stack:
         holder, *loops = [stack.enter_context(contextlib.closing(asyncio.new_event_loop())) for _ in range(14)]
         held = holder.run_until_complete(locks.acquire("held"))
         sessions = [loop.run_until_complete(request()) for loop in loops]
         assert sum(not session.closed for session in sessions) <= 9
-        assert held.lost_reason is None
+        assert held._lost_reason is None
         sessions += [loop.run_until_complete(request()) for loop in loops]
     assert all(session.closed for session in sessions)
 
@@ -172,7 +172,7 @@ def test_a_lock_outlives_its_loop_until_a_new_loop_uses_the_client(locks, other)
     for _ in range(2):
         with pytest.raises(dlm.SessionLost):
             asyncio.run(locks.acquire("y"))
-    assert (held.valid, held.lost_reason) == (False, "session_closed")
+    assert (held.valid, held._lost_reason) == (False, "session_closed")
     asyncio.run(visit(locks.lock("x", timeout=30)))
 
 
@@ -221,7 +221,7 @@ def test_closing_a_loop_keeps_the_lock_of_a_task_whose_thread_still_works(locks,
     try:
         loop.run_forever()
         loop.close()
-        assert handles[0].lost_reason is None
+        assert handles[0]._lost_reason is None
         assert other.try_lock("x") is None
         finish.set()
         asyncio.run(visit(locks.lock("x", timeout=30)))
@@ -280,8 +280,8 @@ def test_a_loop_that_is_closing_its_session_follows_a_concurrent_open(locks, els
         await asyncio.sleep(0)  # as if the release of a kept lock were pending
 
     async def delay_closing():
-        locks.connection.keeper.settle = slow_settle
-        return locks.session
+        locks._connection.keeper.settle = slow_settle
+        return locks._latest_session
 
     loop = elsewhere(running_loop()).result(LONG_S)
     session = elsewhere(delay_closing()).result(LONG_S)
@@ -329,7 +329,7 @@ def test_a_later_loop_without_the_lifespan_gets_a_session(locks):
 def test_close_ends_the_sessions_of_all_loops_until_the_client_is_opened(locks, other, elsewhere):
     handles = [elsewhere(locks.acquire("x")).result(LONG_S), asyncio.run(locks.acquire("y"))]
     asyncio.run(locks.close())
-    until(lambda: all(held.lost_reason == "session_closed" for held in handles))
+    until(lambda: all(held._lost_reason == "session_closed" for held in handles))
     assert_free(other, "x")
     assert_free(other, "y")
     with pytest.raises(dlm.NotConnected, match=r"closed by this program.*open\(\)"):
@@ -370,7 +370,7 @@ def test_resign_reaches_the_term_and_the_campaign_of_another_loop(locks, other, 
 def test_a_transaction_that_began_outside_applies_in_each_loop(locks):
     async def request():
         await locks.open()
-        return locks.session.identity(None)[0]
+        return locks._latest_session.identity(None)[0]
 
     with locks.transaction() as transaction:
         assert [asyncio.run(request()) for _ in range(2)] == [transaction.xid] * 2

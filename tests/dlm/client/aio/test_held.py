@@ -19,7 +19,7 @@ async def test_a_push_ends_the_handle_and_leaving_the_body_raises() -> None:
     async with opened() as (channel, locks):
         with pytest.raises(dlm.LockLost) as caught:
             async with locks.lock("x") as held:
-                channel.push("lost", h=held.serial, reason="no_quorum")
+                channel.push("lost", h=held._serial, reason="no_quorum")
                 assert not held.valid
                 assert held.lost
                 assert held.lost.reason == "no_quorum"
@@ -34,12 +34,12 @@ async def test_a_body_that_raises_keeps_its_exception_and_gets_a_note() -> None:
     async with opened() as (channel, locks):
         with pytest.raises(KeyError) as caught:
             async with locks.lock("x") as held:
-                channel.push("lost", h=held.serial, reason="evicted")
+                channel.push("lost", h=held._serial, reason="evicted")
                 raise KeyError("the body's own")
         assert "continued without this node" in caught.value.__notes__[0]
         with pytest.raises(dlm.LockLost) as lost:
             async with locks.lock("x") as held:
-                channel.push("lost", h=held.serial, reason="evicted")
+                channel.push("lost", h=held._serial, reason="evicted")
                 held.check()
         assert not hasattr(lost.value, "__notes__")
 
@@ -66,7 +66,7 @@ async def test_lost_can_be_awaited() -> None:
         waits = asyncio.create_task(held.lost.wait())
         await turns()
         assert not any(task.done() for task in [*tasks, waits])
-        channel.push("lost", h=held.serial, reason="no_quorum")
+        channel.push("lost", h=held._serial, reason="no_quorum")
         assert await asyncio.gather(*tasks) == ["no_quorum", "no_quorum"]
         assert await waits is True
         assert await held.lost == "no_quorum"  # and again
@@ -95,8 +95,8 @@ async def test_lost_wait_gives_up_in_time_and_leaves_nothing() -> None:
         task.cancel()
         with pytest.raises(asyncio.CancelledError):
             await task
-        assert not locks.session.watch._entries
-        assert locks.session.changed.of_all.listeners == {locks.session.watch.notice}
+        assert not locks._latest_session.watch._entries
+        assert locks._latest_session.changed.of_all.listeners == {locks._latest_session.watch.notice}
         await held.release()
 
 
@@ -127,7 +127,7 @@ async def test_a_lease_that_is_renewed_is_watched_on() -> None:
             looks += 1
             return page()
 
-        locks.session.lease = look
+        locks._latest_session.lease = look
         await soon(lambda: looks > 4, "more looks: the deadline as it was has passed in real time")
         assert not task.done()
         channel.now += 5_000
@@ -146,7 +146,7 @@ async def test_several_are_lost_when_one_of_them_is() -> None:
         held = await locks.acquire_all("a", "b", on_lost=lambda held, reason: told.append(reason))
         task = asyncio.ensure_future(held.lost)
         await turns()
-        channel.push("lost", h=held["b"].serial, reason="evicted")
+        channel.push("lost", h=held["b"]._serial, reason="evicted")
         assert await task == "evicted"
         assert told == ["evicted"]
         with pytest.raises(dlm.LockLost) as caught:
@@ -181,7 +181,7 @@ async def test_waiting_for_the_end_of_a_suspension_ends_when_the_lock_is_lost() 
         channel.page = (channel.page[0], 0)
         waits = asyncio.create_task(held.wait_valid())
         await turns()
-        channel.push("lost", h=held.serial, reason="evicted")
+        channel.push("lost", h=held._serial, reason="evicted")
         with pytest.raises(dlm.LockLost) as caught:
             await waits
         assert caught.value.reason == "evicted"
@@ -201,8 +201,8 @@ async def test_on_lost_is_called_once_in_the_loop() -> None:
         held = await locks.acquire(
             "x", on_lost=lambda held, reason: told.append((held, reason, threading.current_thread()))
         )
-        channel.push("lost", h=held.serial, reason="evicted")
-        channel.push("lost", h=held.serial, reason="no_quorum")
+        channel.push("lost", h=held._serial, reason="evicted")
+        channel.push("lost", h=held._serial, reason="no_quorum")
         assert told == []  # not in the middle of what is being done
         await turns()
         assert told == [(held, "evicted", threading.main_thread())]
@@ -217,7 +217,7 @@ async def test_on_lost_may_be_a_coroutine_function_and_need_not_keep_the_handle(
             await asyncio.sleep(0)
             told.append(reason)
 
-        h = (await locks.acquire("x", on_lost=on_lost)).serial
+        h = (await locks.acquire("x", on_lost=on_lost))._serial
         gc.collect()
         channel.push("lost", h=h, reason="evicted")
         await soon(lambda: told == ["evicted"], "the callback")
@@ -229,10 +229,10 @@ async def test_on_lost_is_not_called_after_a_release() -> None:
         told: list[str] = []
         async with locks.lock("x", on_lost=lambda held, reason: told.append(reason)) as held:
             pass
-        channel.push("lost", h=held.serial, reason="evicted")
+        channel.push("lost", h=held._serial, reason="evicted")
         await turns()
         assert told == []
-        assert not locks.session.watch._entries
+        assert not locks._latest_session.watch._entries
 
 
 @in_loop
@@ -263,10 +263,10 @@ async def test_on_blocking_may_convert() -> None:
 
         held = await locks.acquire("cache", dlm.Mode.PR, on_blocking=make_room)
         assert channel.last("lock")["blocking"] is True
-        channel.push("blocking", h=held.serial, mode=int(dlm.Mode.CR))  # it has made room for that already (B6)
+        channel.push("blocking", h=held._serial, mode=int(dlm.Mode.CR))  # it has made room for that already (B6)
         await turns()
         assert held.mode is dlm.Mode.PR
-        channel.push("blocking", h=held.serial, mode=int(dlm.Mode.EX))
+        channel.push("blocking", h=held._serial, mode=int(dlm.Mode.EX))
         await soon(lambda: held.mode is dlm.Mode.NL, "room")
         await held.release()
 
@@ -284,7 +284,7 @@ async def test_advice_goes_on_after_a_suspension() -> None:
         page = channel.page
         channel.page = (page[0], 0)
         channel.push("suspended")
-        channel.push("blocking", h=held.serial, mode=int(dlm.Mode.EX))
+        channel.push("blocking", h=held._serial, mode=int(dlm.Mode.EX))
         await soon(lambda: lost == ["lease"], "the suspension")
         assert wanted == []
         channel.page = page
@@ -294,4 +294,4 @@ async def test_advice_goes_on_after_a_suspension() -> None:
         await held.release()
         await turns()
         assert lost == ["lease"]
-        assert not locks.session.watch._entries
+        assert not locks._latest_session.watch._entries

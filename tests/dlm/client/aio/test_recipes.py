@@ -37,7 +37,7 @@ async def clients(three: Any, *names: str) -> AsyncIterator[list[dlm.AsyncClient
 
 
 def session(client: dlm.AsyncClient) -> int:
-    number: int = client.session.channel.welcome["session"]
+    number: int = client._latest_session.channel.welcome["session"]
     return number
 
 
@@ -191,7 +191,7 @@ async def _candidate_gives_up(three: Any, name: str) -> None:
             with pytest.raises(dlm.LockCancelled, match="resigned"):
                 await task
             await waiting(a, name, 0)
-        assert "group" not in b.session.shared  # only a winner joins it
+        assert "group" not in b._latest_session.shared  # only a winner joins it
 
 
 def test_a_candidate_that_gives_up(three: Any, name: str, nothing_left: Check) -> None:

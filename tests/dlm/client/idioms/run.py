@@ -125,7 +125,7 @@ class Run:
         return [] if held is None else list(held) if isinstance(held, Sequence) else [held]
 
     def _losses(self):
-        return [part for part in self._parts() if part.loss_now()]
+        return [part for part in self._parts() if part._loss_now()]
 
     def is_ready(self):
         """The library covers a lock only when it has been held for a while."""
@@ -137,7 +137,7 @@ class Run:
 
     def has_recovered(self):
         """True if each of its locks is valid again, lost or released."""
-        return all(part.lost_reason or part.released for part in self._losses())
+        return all(part._lost_reason or part.released for part in self._losses())
 
     def __call__(self):
         if inspect.iscoroutinefunction(self.idiom.function):

@@ -15,7 +15,7 @@ def test_a_stop_ends_with_the_goodbye_although_it_waits_for_a_whole_lease(monkey
     monkeypatch.setattr("vsync.runtime.thread.LEAVE_S", 0.2)
     with single_node() as node, dlm.connect(node) as locks:
         locker = node._running._core.by_name["dlm"]
-        locks.connection.confirms_breaks = False
+        locks._connection.confirms_breaks = False
         held = locks.acquire("x", timeout=30)
         node.stop()
         assert not held.valid

@@ -14,7 +14,7 @@ from tests.waiting import until
 
 def test_a_push_ends_the_handle_and_leaving_the_body_raises(channel: Any, locks: dlm.Client) -> None:
     with pytest.raises(dlm.LockLost) as caught, locks.lock("x") as held:
-        channel.push("lost", h=held.serial, reason="no_quorum")
+        channel.push("lost", h=held._serial, reason="no_quorum")
         assert not held.valid
         assert held.lost.is_set()
         assert held.lost.reason == "no_quorum"
@@ -27,30 +27,30 @@ def test_a_push_ends_the_handle_and_leaving_the_body_raises(channel: Any, locks:
 
 def test_a_lease_that_follows_the_confirmation_of_a_break_does_not_count(channel: Any, locks: dlm.Client) -> None:
     held = locks.acquire("x")
-    locks.session.lease = lambda: channel.push("lost", h=held.serial, reason="broken") or channel.page
+    locks._latest_session.lease = lambda: channel.push("lost", h=held._serial, reason="broken") or channel.page
     assert not held.valid
-    assert channel.last("confirm_break") == {"h": held.serial}
-    locks.session.lease = channel.lease_deadline
+    assert channel.last("confirm_break") == {"h": held._serial}
+    locks._latest_session.lease = channel.lease_deadline
 
 
 def test_only_the_named_handle_is_lost(channel: Any, locks: dlm.Client) -> None:
     with locks.lock("y") as other:
         one = locks.acquire("x")
-        channel.push("lost", h=one.serial, reason="evicted")
+        channel.push("lost", h=one._serial, reason="evicted")
         channel.push("lost", h=999, reason="evicted")
         assert other.valid
 
 
 def test_a_body_that_raises_keeps_its_exception_and_gets_a_note(channel: Any, locks: dlm.Client) -> None:
     with pytest.raises(KeyError) as caught, locks.lock("x") as held:
-        channel.push("lost", h=held.serial, reason="evicted")
+        channel.push("lost", h=held._serial, reason="evicted")
         raise KeyError("the body's own")
     assert "continued without this node" in caught.value.__notes__[0]
 
 
 def test_check_inside_the_body_is_not_noted_twice(channel: Any, locks: dlm.Client) -> None:
     with pytest.raises(dlm.LockLost) as caught, locks.lock("x") as held:
-        channel.push("lost", h=held.serial, reason="evicted")
+        channel.push("lost", h=held._serial, reason="evicted")
         held.check()
     assert not hasattr(caught.value, "__notes__")
 
@@ -65,7 +65,7 @@ def test_the_end_of_the_channel_ends_all_handles(channel: Any, locks: dlm.Client
 
 
 def test_handles_are_marked_lost_before_the_client_closes_its_channel(channel: Any) -> None:
-    client = dlm.Client.over(channel, clock_us=lambda: channel.now)
+    client = dlm.Client._over(channel, clock_us=lambda: channel.now)
     held = client.acquire("x")
     seen: list[str | None] = []
     close = channel.close
@@ -153,7 +153,7 @@ def test_a_grant_that_is_ahead_of_the_page_waits_for_it(channel: Any, locks: dlm
         page: tuple[int, int] = channel.page
         return page
 
-    locks.session.lease = look
+    locks._latest_session.lease = look
     thread = in_thread(lambda: locks.acquire("x"))
     assert looked.wait(20)
     assert thread.is_alive()
@@ -205,7 +205,7 @@ def test_waiting_for_the_end_of_a_suspension_ends_when_the_lock_is_lost(
     held = locks.acquire("x")
     channel.page = (channel.page[0], 0)
     thread = in_thread(held.wait_valid)
-    channel.push("lost", h=held.serial, reason="evicted")
+    channel.push("lost", h=held._serial, reason="evicted")
     with pytest.raises(dlm.LockLost) as caught:
         thread.outcome()
     assert caught.value.reason == "evicted"
@@ -232,7 +232,7 @@ def test_waiting_for_the_end_of_a_suspension_ends_with_the_release(
 def test_lost_wait_ends_with_the_push(channel: Any, locks: dlm.Client, in_thread: Any) -> None:
     held = locks.acquire("x")
     thread = in_thread(held.lost.wait)
-    channel.push("lost", h=held.serial, reason="no_quorum")
+    channel.push("lost", h=held._serial, reason="no_quorum")
     assert thread.outcome() is True
 
 
@@ -267,8 +267,8 @@ def test_on_lost_runs_once_on_a_thread_of_its_own(channel: Any, locks: dlm.Clien
         called.set()
 
     held = locks.acquire("x", on_lost=on_lost)
-    channel.push("lost", h=held.serial, reason="evicted")
-    channel.push("lost", h=held.serial, reason="no_quorum")
+    channel.push("lost", h=held._serial, reason="evicted")
+    channel.push("lost", h=held._serial, reason="no_quorum")
     assert called.wait(20)
     assert told == [(held, "evicted", "dlm-on-lost")]
 
@@ -293,8 +293,8 @@ def test_a_callback_that_fails_does_not_stop_the_next(
 
     one = locks.acquire("x", on_lost=fails)
     two = locks.acquire("y", on_lost=lambda held, reason: called.set())
-    channel.push("lost", h=one.serial, reason="evicted")
-    channel.push("lost", h=two.serial, reason="evicted")
+    channel.push("lost", h=one._serial, reason="evicted")
+    channel.push("lost", h=two._serial, reason="evicted")
     assert called.wait(20)
     assert "ZeroDivisionError" in caplog.text
 
@@ -314,7 +314,7 @@ def test_advice_goes_on_after_a_suspension(channel: Any, locks: dlm.Client) -> N
     held = locks.acquire("x", on_lost=on_lost, on_blocking=on_blocking)
     page = channel.page
     channel.page = (page[0], 0)
-    channel.push("blocking", h=held.serial, mode=int(dlm.Mode.EX))
+    channel.push("blocking", h=held._serial, mode=int(dlm.Mode.EX))
     assert suspended.wait(20)
     channel.page = page
     channel.push("resumed")
@@ -326,7 +326,7 @@ def test_advice_goes_on_after_a_suspension(channel: Any, locks: dlm.Client) -> N
 
 def test_a_watched_handle_need_not_be_kept(channel: Any, locks: dlm.Client) -> None:
     called = threading.Event()
-    h = locks.acquire("x", on_lost=lambda held, reason: called.set()).serial
+    h = locks.acquire("x", on_lost=lambda held, reason: called.set())._serial
     gc.collect()
     channel.push("lost", h=h, reason="evicted")
     assert called.wait(20)
@@ -341,5 +341,5 @@ def test_on_lost_names_the_end_of_the_node_before_its_last_frame_is_read(channel
     told: list[str] = []
     locks.acquire("x", on_lost=lambda _, reason: told.append(reason))
     channel.page = (0, 0)
-    locks.watch.notice()
+    locks._watch.notice()
     assert until(lambda: told) == ["daemon_gone"]

@@ -39,10 +39,10 @@ def suspension(channel):
 @contextlib.contextmanager
 def no_quorum(cluster, held):
     cluster.partition("a", "b")
-    cluster.wait_until(held.loss_now)
+    cluster.wait_until(held._loss_now)
     yield
     cluster.heal()
-    cluster.wait_until(lambda: held.loss_now() is None)
+    cluster.wait_until(lambda: held._loss_now() is None)
 
 
 def pass_time(channel, has_happened):
@@ -108,14 +108,14 @@ def test_an_inner_block_of_a_thread_raises_for_an_earlier_look(channel, locks, b
             assert outer.wait_valid()
 
 
-@fails_with(reverted(AnyHandle._require_finished, "self.loss_now()", "None"), raises=pytest.fail.Exception)
+@fails_with(reverted(AnyHandle._require_finished, "self._loss_now()", "None"), raises=pytest.fail.Exception)
 def test_an_inner_call_raises_if_its_lock_was_lost_meanwhile(dlm_cluster):
     locks = dlm.connect()
 
     @locks.synchronized("x", reentrant=True)
     def transfer():
         dlm_cluster.break_lock("x")
-        dlm_cluster.wait_until(outer.loss_now)
+        dlm_cluster.wait_until(outer._loss_now)
 
     outer = (lock := locks.lock("x", reentrant=True)).acquire()
     lock.acquire()
@@ -352,7 +352,7 @@ def test_a_callback_that_waits_out_the_suspension_leaves_no_doubt(channel, locks
         with suspension(channel):
             channel.push("suspended")
             until(lambda: called)
-        until(lambda: returned and locks.watch.caught_up())
+        until(lambda: returned and locks._watch.caught_up())
 
 
 def test_a_thread_releases_a_forgotten_lock_and_then_exits(channel, locks):
@@ -361,9 +361,9 @@ def test_a_thread_releases_a_forgotten_lock_and_then_exits(channel, locks):
     with suspension(channel):
         assert not held.valid
     pass_time(channel, lambda: "unlock" in channel.verbs())
-    assert channel.last("unlock") == {"h": held.serial, "ivvalblk": True}
+    assert channel.last("unlock") == {"h": held._serial, "ivvalblk": True}
     assert held.lost.reason == "forgotten"
-    until(lambda: not locks.connection.keeper.verdicts._is_reviewing)
+    until(lambda: not locks._connection.keeper.verdicts._is_reviewing)
     assert held not in [each() for each in verdicts.UNATTENDED.get(b"x", {}).values()]
 
 
@@ -407,7 +407,7 @@ def test_a_lock_of_our_own_code_is_never_forgotten(channel, locks):
     channel.welcome["lease_us"] = 10_000
     with suspension(channel):
         assert (ours.valid, theirs.valid) == (False, False)
-    pass_time(channel, lambda: theirs.lost_reason)
+    pass_time(channel, lambda: theirs._lost_reason)
     assert ours.valid
 
 

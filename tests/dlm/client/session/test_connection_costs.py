@@ -31,7 +31,7 @@ def test_a_request_does_not_check_the_releases_that_are_under_way(monkeypatch):
         return [await client.acquire(f"r{number}", keep=True) for number in range(LOCKS)]
 
     async def change(held):
-        held.abandon()
+        held._abandon()
         await client.acquire(held.name + b"/next")
 
     handles = stage.call(program, hold)
@@ -53,7 +53,7 @@ async def lose_in_blocks(channel, locks):
     tasks = [asyncio.create_task(work(number)) for number in range(LOCKS)]
     await turns()
     channel.end("the daemon has died")
-    locks.connection.former.add(locks.session)
+    locks._connection.former.add(locks._latest_session)
     return tasks, handles
 
 
@@ -63,13 +63,13 @@ async def test_a_request_does_not_check_the_lost_locks_of_other_tasks(monkeypatc
         tasks, handles = await lose_in_blocks(channel, locks)
         checks = count_calls(monkeypatch, Record, "belongs_to")
         for held in handles:
-            assert locks.connection.untold(*held._record.holder) == [held._record]
+            assert locks._connection.untold(*held._record.holder) == [held._record]
         assert len(checks) <= LOCKS
 
-        who = locks.session.identity(None)
-        assert not locks.connection.untold(*who)
+        who = locks._latest_session.identity(None)
+        assert not locks._connection.untold(*who)
         handles[0]._begin_block()
-        assert locks.connection.untold(*who) == [handles[0]._record]
+        assert locks._connection.untold(*who) == [handles[0]._record]
         for task in tasks:
             task.cancel()
         await asyncio.wait(tasks)
@@ -93,11 +93,11 @@ async def test_many_callers_of_wait_valid_share_one_rate_of_polls():
 def test_a_request_waits_for_a_lock_that_leaves_a_session_which_goes_on():
     stage = KeepStage()
     program, held = stage.holder()
-    session, verdicts = program.client.session, program.client.connection.keeper.verdicts
+    session, verdicts = program.client._latest_session, program.client._connection.keeper.verdicts
 
     stage.call(program, lambda: verdicts.wait(session, Deadline(1), b"r", False))
-    session._on_push("lost", {"h": held.serial, "reason": "evicted"})
-    held.abandon()
+    session._on_push("lost", {"h": held._serial, "reason": "evicted"})
+    held._abandon()
     program.cut_off()
     request = stage.begin(program, lambda: verdicts.wait(session, Deadline(1), b"r", False))
     stage.cluster.advance(0.001)

@@ -12,7 +12,7 @@ from tests.vsync.running import alone
 from vsync import daemon
 
 STARTS = {
-    "locks": lambda url: dlm.Client.over(FakeChannel()),
+    "locks": lambda url: dlm.Client._over(FakeChannel()),
     "groups": vsync.connect,
     "asyncio": lambda url: asyncio.run(vsync.AsyncClient(url).open()),
     "node": lambda url: vsync.Node(config=alone()).start(),

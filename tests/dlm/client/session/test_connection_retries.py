@@ -50,7 +50,7 @@ def test_the_first_success_wakes_all_callers(tmp_path, channel):
     async def main():
         calls = [asyncio.create_task(locks.open()) for _ in range(100)]
         await asyncio.sleep(1)
-        locks.connection.new_channel = returned
+        locks._connection.new_channel = returned
         await asyncio.wait(calls, return_when=asyncio.FIRST_COMPLETED)
         assert await asyncio.wait_for(asyncio.gather(*calls), 0.1) == [locks] * 100
 
@@ -64,7 +64,7 @@ def logged(caplog):
 @pytest.mark.parametrize("timeout", [None, 0])
 def test_tasks_that_wait_for_a_local_daemon_log_why_once(tmp_path, caplog, timeout):
     locks, clock = dlm.AsyncClient(tmp_path / "absent", patience=math.inf), VirtualTime()
-    locks.connection.clock_us = lambda: int(clock.now * 1e6)
+    locks._connection.clock_us = lambda: int(clock.now * 1e6)
 
     async def main():
         calls = [asyncio.create_task(locks.acquire("x", timeout=timeout)) for _ in range(2)]
@@ -90,8 +90,8 @@ def test_a_try_logs_why_it_waits_and_obeys_its_patience(tmp_path, caplog, monkey
 
 def test_a_planned_restart_gets_a_warning_only_when_it_is_overdue(tmp_path, caplog):
     locks, clock = dlm.AsyncClient(tmp_path / "absent", patience=math.inf), VirtualTime()
-    locks.connection.clock_us = lambda: int(clock.now * 1e6)
-    locks.connection.expects_daemon = lambda url=None: clock.now < 4
+    locks._connection.clock_us = lambda: int(clock.now * 1e6)
+    locks._connection.expects_daemon = lambda url=None: clock.now < 4
     caplog.set_level("INFO", "dlm")
 
     async def main():

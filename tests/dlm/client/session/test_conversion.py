@@ -80,6 +80,6 @@ def test_a_conversion_fails_if_the_lock_is_lost_just_after_the_keeper_has_checke
         kept.lose("daemon_gone")
 
     monkeypatch.setattr(Conversion, "follow", follow_then_lose)
-    holder.client.connection.keeper.attend(held._record.kept)  # it does not poll a lock that waits for its RESUME
+    holder.client._connection.keeper.attend(held._record.kept)  # it does not poll a lock that waits for its RESUME
     assert isinstance(stage.result(conversion), dlm.LockLost)
     assert not held.valid

@@ -20,7 +20,7 @@ def test_a_conversion_upwards_counts_when_it_is_granted(channel: Any, locks: dlm
         assert held.mode is Mode.PR
         with pytest.raises(dlm.LockBusy):
             held.convert(Mode.PW)
-        channel.answer(held.serial, channel.grant({"mode": 5}))
+        channel.answer(held._serial, channel.grant({"mode": 5}))
         thread.outcome()
         assert held.mode is Mode.EX
         assert held.fence > before
@@ -58,7 +58,7 @@ def test_an_interrupt_is_not_replaced_by_a_loss(channel: Any, locks: dlm.Client,
     held = locks.acquire("x", Mode.PR)
 
     def interrupt(args: dict[str, Any]) -> object:
-        channel.push("lost", h=held.serial, reason="evicted")
+        channel.push("lost", h=held._serial, reason="evicted")
         interrupts.start()
         return channel.PENDING
 
@@ -87,7 +87,7 @@ def test_a_conversion_that_times_out(channel: Any, locks: dlm.Client, in_thread:
     with locks.shared("x") as held:
         thread = in_thread(lambda: held.convert(Mode.EX, timeout=0.01))
         channel.wait_sent("cancel")
-        channel.answer(held.serial, RequestFailed("canceled", "withdrawn"))
+        channel.answer(held._serial, RequestFailed("canceled", "withdrawn"))
         with pytest.raises(dlm.LockTimeout):
             thread.outcome()
         assert held.mode is Mode.PR
@@ -102,7 +102,7 @@ def test_a_conversion_granted_before_its_cancel_changes_the_mode(channel: Any, l
         with pytest.raises(dlm.LockTimeout):  # the node has not kept the time-out
             held.convert(Mode.EX, timeout=0.01)
         channel.wait_sent("cancel")
-        channel.answer(held.serial, channel.grant({"mode": 5}))
+        channel.answer(held._serial, channel.grant({"mode": 5}))
         assert held.mode is Mode.EX
 
 
@@ -114,7 +114,7 @@ def test_release_during_a_conversion_ends_both(channel: Any, locks: dlm.Client, 
     held.release()
     assert channel.verbs() == ["lock", "convert", "unlock"]
     assert not held.valid
-    channel.answer(held.serial, RequestFailed("canceled", "withdrawn"))
+    channel.answer(held._serial, RequestFailed("canceled", "withdrawn"))
     with pytest.raises(dlm.LockCancelled):
         thread.outcome()
 
@@ -148,13 +148,13 @@ def test_the_value_is_read_with_the_lock_and_written_with_the_release(channel: A
         assert held.value_valid
         held.value = str(int(held.value) + 1).encode()
         assert held.value == b"42"
-    assert channel.last("unlock") == {"h": held.serial, "valblk": True, "value": b"42"}
+    assert channel.last("unlock") == {"h": held._serial, "valblk": True, "value": b"42"}
 
 
 def test_a_value_nobody_set_is_not_written(channel: Any, locks: dlm.Client) -> None:
     with locks.exclusive("next-id") as held:
         assert held.value == b""
-    assert channel.last("unlock") == {"h": held.serial}
+    assert channel.last("unlock") == {"h": held._serial}
 
 
 def test_an_invalid_value_says_so(channel: Any, locks: dlm.Client) -> None:
@@ -171,7 +171,7 @@ def test_a_conversion_downwards_writes_the_value_once(channel: Any, locks: dlm.C
         held.convert(Mode.PR)
         assert (channel.last("convert")["valblk"], channel.last("convert")["value"]) == (True, b"new")
         assert held.value == b"new"
-    assert channel.last("unlock") == {"h": held.serial}
+    assert channel.last("unlock") == {"h": held._serial}
 
 
 def test_a_conversion_upwards_reads_the_value(channel: Any, locks: dlm.Client) -> None:

@@ -32,7 +32,7 @@ def test_a_converting_handle_has_the_mode_that_all_results_allow(channel, locks,
     converting = in_thread(lambda: held.convert(Mode.EX, flags=flags))
     channel.wait_sent("convert")
     assert held.mode is certain
-    channel.answer(held.serial, channel.grant({"mode": Mode.EX}))
+    channel.answer(held._serial, channel.grant({"mode": Mode.EX}))
     converting.outcome()
     assert held.mode is Mode.EX
 

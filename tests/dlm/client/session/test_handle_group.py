@@ -209,10 +209,10 @@ def test_one_request_and_one_message_back(channel: FakeChannel, locks: dlm.Clien
         args = channel.last("lock_all")
         assert args["locks"] == [(b"a", 5), (b"b", 5)]  # sorted: the handles follow the names
         assert args["timeout_us"] == pytest.approx(2e9, rel=0.02)
-        assert held[1].serial == args["h"]
-        assert held[0].serial == args["h"] + 1
+        assert held[1]._serial == args["h"]
+        assert held[0]._serial == args["h"] + 1
     assert channel.verbs()[-2:] == ["lock_all", "unlock_all"]
-    assert channel.last("unlock_all") == {"locks": [{"h": held[0].serial}, {"h": held[1].serial}]}
+    assert channel.last("unlock_all") == {"locks": [{"h": held[0]._serial}, {"h": held[1]._serial}]}
 
 
 def test_handles_follow_each_other_whoever_else_asks(channel: FakeChannel, locks: dlm.Client) -> None:
@@ -222,7 +222,7 @@ def test_handles_follow_each_other_whoever_else_asks(channel: FakeChannel, locks
     def work() -> None:
         for _ in range(200):
             with locks.all("a", "b", "c") as held:
-                serials.append([part.serial for part in held])
+                serials.append([part._serial for part in held])
             with locks.lock("d"):
                 pass
 
@@ -265,7 +265,7 @@ def test_one_lost_is_all_lost(channel: FakeChannel, locks: dlm.Client) -> None:
         heard.set()
 
     with pytest.raises(dlm.LockLost) as caught, locks.all("a", "b", on_lost=on_lost) as held:
-        channel.push("lost", h=held[1].serial, reason="evicted")
+        channel.push("lost", h=held[1]._serial, reason="evicted")
         assert held.lost.wait(20)
         assert held.lost.reason == "evicted"
         assert heard.wait(20)
@@ -275,13 +275,13 @@ def test_one_lost_is_all_lost(channel: FakeChannel, locks: dlm.Client) -> None:
             held.check()
     assert caught.value.name == b"b"
     assert told == [(held, "evicted")]
-    assert channel.last("unlock_all") == {"locks": [{"h": part.serial} for part in held]}
+    assert channel.last("unlock_all") == {"locks": [{"h": part._serial} for part in held]}
 
 
 def test_loss_is_a_note_on_the_bodys_own_exception(channel: FakeChannel, locks: dlm.Client) -> None:
     channel.script["lock_all"] = grant_all(channel)
     with pytest.raises(KeyError) as caught, locks.all("a", "b") as held:
-        channel.push("lost", h=held[0].serial, reason="evicted")
+        channel.push("lost", h=held[0]._serial, reason="evicted")
         raise KeyError("mine")
     assert "meanwhile" in caught.value.__notes__[0]
 

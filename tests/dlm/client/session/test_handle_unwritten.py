@@ -48,7 +48,7 @@ def test_who_does_not_wait_does_not_want_to_know(locks: dlm.Client, unlucky: Any
 def test_a_lost_lock_is_lost(locks: dlm.Client, unlucky: Any) -> None:
     held = locks.acquire("x")
     held.value = b"new"
-    unlucky.push("lost", h=held.serial, reason="evicted")
+    unlucky.push("lost", h=held._serial, reason="evicted")
     with pytest.raises(dlm.LockLost):
         held.release(wait=True)
 

@@ -59,7 +59,7 @@ def start():
     def start(url, call):
         clients.append(locks := dlm.Client(url))
         future = pool.submit(call, locks)
-        until(lambda: future.done() or locks.connection.failed_dials >= 3, "several attempts")
+        until(lambda: future.done() or locks._connection.failed_dials >= 3, "several attempts")
         return future
 
     with ThreadPoolExecutor(len(WAITERS)) as pool:
@@ -87,7 +87,7 @@ def test_a_standby_and_a_recovery_watcher_outlive_their_session(cluster):
         try:
             cluster.wait_for_waiters("x")
             cluster.kill("a")
-            until(lambda: locks.connection.failed_dials >= 3, "several attempts")
+            until(lambda: locks._connection.failed_dials >= 3, "several attempts")
             cluster.restart("a")
             held.release()
             assert cluster.wait_until(standby.done)
@@ -171,7 +171,7 @@ def test_the_leader_is_asked_again_until_a_restarted_node_has_its_quorum(cluster
     with cluster.connect("b").election("e", "b").campaign(), ThreadPoolExecutor() as pool:
         cluster.stop("a")
         asked = pool.submit(locks.election("e").leader)
-        until(lambda: asked.done() or locks.connection.failed_dials, "an attempt")
+        until(lambda: asked.done() or locks._connection.failed_dials, "an attempt")
         cluster.restart("a")
         assert cluster.wait_until(asked.done)
         assert asked.result().identity == "b"
@@ -261,7 +261,7 @@ def test_async_with_begins_during_an_outage_and_its_calls_wait(cluster):
             with pytest.raises(dlm.NotConnected):
                 await locks.ls()
             waiter = asyncio.create_task(locks.acquire("x"))
-            while locks.connection.failed_dials < 5 and not waiter.done():
+            while locks._connection.failed_dials < 5 and not waiter.done():
                 await asyncio.sleep(0.01)
             await asyncio.to_thread(cluster.restart, "a")
             assert (await waiter).valid

@@ -160,11 +160,11 @@ def test_a_lock_without_a_handle_is_reported(stage):
 def test_a_level_that_is_lowered_later_takes_effect(stage, caplog):
     caplog.set_level(logging.WARNING, "dlm")
     holder, held = stage.holder(remote=False, keep=None)
-    assert holder.client.connection.observer is None
+    assert holder.client._connection.observer is None
     caplog.set_level(logging.DEBUG, "dlm")
     stage.call(holder, held.release)
     stage.call(holder, lambda: holder.client.acquire("other"))
-    stage.until(lambda: holder.client.connection.observers, 3)
+    stage.until(lambda: holder.client._connection.observers, 3)
 
 
 def test_many_locks_do_not_hide_a_suspension(stage, caplog, monkeypatch):

@@ -26,7 +26,7 @@ def test_each_use_of_a_cached_lock_is_reported_outside_the_callers_thread(dlm_cl
     for _ in range(5):
         with locks.lock("r", cache=True) as held:
             fences.append(held.fence)
-    assert locks.session.cache.hits
+    assert locks._latest_session.cache.hits
     until(lambda: len(reports) == 5)
     assert outcomes(reports) == 5 * [("lock", "r", "released")]
     grants = [record for record in caplog.records if getattr(record, "event", "") == "lock_granted"]
@@ -85,7 +85,7 @@ def test_a_callback_that_hangs_or_raises_does_not_stop_the_locks(dlm_cluster, ca
     try:
         for _ in range(10):
             locks.acquire("r").release()
-        assert len(locks.connection.observer._holds) <= 4
+        assert len(locks._connection.observer._holds) <= 4
     finally:
         may_return.set()
     until(lambda: "were dropped" in caplog.text and "ZeroDivisionError" in caplog.text)

@@ -23,7 +23,7 @@ async def test_a_cancelled_multi_lock_leaves_the_queues(three: Three, node: str)
             task.cancel()
             await soon(lambda: not other.show(names[1]).waiters)
         other.acquire_all(*names, timeout=20).release()
-        await soon(lambda: not locks.session.channel._pending, "a reply to every request")
+        await soon(lambda: not locks._latest_session.channel._pending, "a reply to every request")
 
 
 @pytest.mark.parametrize("together", [False, True])

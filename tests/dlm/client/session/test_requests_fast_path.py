@@ -21,7 +21,7 @@ from vsync.errors import RequestFailed
 from vsync.service import SharedMemory
 
 CALLERS = ("dlm.client.session.lock_client", "dlm.client.client", "dlm.recipes.lock_object")
-FIELDS = ("name", "space", "mode", "fence", "generation", "value", "value_valid", "valid", "lost_reason")
+FIELDS = ("name", "space", "mode", "fence", "_generation", "value", "value_valid", "valid", "_lost_reason")
 
 
 def general_path_only(kind, session, claims, name, mode, timeout, cache):
@@ -35,7 +35,7 @@ class Play:
         self.chance, self.log, self.held, self.channel = random.Random(seed), [], [], FakeChannel()
         self.channel.shared = SharedMemory()
         self.channel.script |= {"lock": self.reply, "space_create": lambda args: {}}
-        self.client = dlm.Client.over(self.channel, clock_us=lambda: self.channel.now)
+        self.client = dlm.Client._over(self.channel, clock_us=lambda: self.channel.now)
         self.clients = [self.client, self.client.space("other")]
 
     def reply(self, args):
@@ -73,7 +73,7 @@ class Play:
                     self.held.pop(chance.randrange(len(self.held))).release()
 
     def note(self, held):
-        note, entry = held._session.registered[held.serial], held._record.entry
+        note, entry = held._session.registered[held._serial], held._record.entry
         cached = entry and (entry.fence, entry.given, entry.generation, entry.ending)
         self.log.append([getattr(held, field) for field in FIELDS] + [note.holder, note.relied_on, cached])
         return held
@@ -86,7 +86,9 @@ class Play:
                     self.step()
                 except dlm.DLMError as error:
                     self.log.append((type(error), str(error)))
-                self.log.append((self.client.session.generation, sorted(self.client.session.registered)))
+                self.log.append(
+                    (self.client._latest_session.generation, sorted(self.client._latest_session.registered))
+                )
         finally:
             CLOCK.reset(token)
             self.client.close()
@@ -135,7 +137,7 @@ def url():
 def test_a_lock_with_a_timeout_takes_few_calls_and_does_not_wake_the_reader(url, space):
     calls = []
     with dlm.connect(url, space=space) as locks:
-        channel = locks.session.channel
+        channel = locks._latest_session.channel
         until(lambda: locks.acquire("warm", cache=False).release() or channel._reply_socket)
         locks.acquire("warm", cache=False).release(wait=True)
         frames = channel._frames_handled
@@ -154,12 +156,12 @@ def test_a_lock_with_a_timeout_takes_few_calls_and_does_not_wake_the_reader(url,
 PATCHED_LATE = """
 import sys, dlm
 locks = dlm.connect(sys.argv[1])
-while locks.session.channel._reply_socket is None:
+while locks._latest_session.channel._reply_socket is None:
     locks.acquire("warm", cache=False).release()
 held = locks.acquire("x", cache=False)
 import gevent, gevent.monkey
 gevent.monkey.patch_all()
-direct = locks.session.channel._reply_socket
+direct = locks._latest_session.channel._reply_socket
 direct.receive = None  # waiting there would block every greenlet
 waiter = gevent.spawn(lambda: locks.acquire("x", timeout=60).release())
 gevent.sleep(0.05)

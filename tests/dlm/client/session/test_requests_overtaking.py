@@ -66,7 +66,7 @@ def test_a_cancel_does_not_withdraw_the_next_conversion(channel, locks, before):
 
 def test_a_conversion_that_gives_up_does_not_withdraw_the_next_one(channel, locks, before, impatient):
     def convert_again():
-        channel.answer(held.serial, channel.grant({"mode": Mode.PW}))
+        channel.answer(held._serial, channel.grant({"mode": Mode.PW}))
         channel.script["convert"] = channel.grant
         with contextlib.suppress(dlm.LockBusy):
             held.convert(Mode.EX)

@@ -71,7 +71,7 @@ def test_a_resting_keeper_reports_each_new_lease():
     stage, polls = KeepStage(), []
     holder, _ = stage.holder()
     stage.cluster.advance(2 * LEASE_S)
-    holder.client.connection.keeper.after_look = lambda: polls.append(1)
+    holder.client._connection.keeper.after_look = lambda: polls.append(1)
     assert renewals(stage, holder) == len(polls)
 
 
@@ -103,7 +103,7 @@ def test_a_waiter_that_cannot_reconnect_survives_an_interruption_of_almost_the_t
     stage = KeepStage()
     first, held = stage.holder(remote=False, keep=False, node=2)
     program = stage.program(1, remote=True)
-    program.client.connection.reconnect = program.client.connection.moves = False
+    program.client._connection.reconnect = program.client._connection.moves = False
     call = stage.begin(program, lambda: program.client.acquire("r"))
     wait_until_late_in_a_rest(stage, program)
     program.channel.cut = True
@@ -123,7 +123,7 @@ def test_a_waiter_gets_its_lock_with_a_new_lease(acquire):
     first, held = stage.holder(remote=False, keep=False, node=2)
 
     async def lease_at_return(client):
-        return (await acquire(client)).lease_rest_s()
+        return (await acquire(client))._lease_rest_s()
 
     program, call = waiter(stage, lease_at_return)
     wait_until_late_in_a_rest(stage, program)
@@ -159,7 +159,7 @@ def test_a_resting_holder_survives_a_partition_of_almost_the_keep_time():
     wait_until_late_in_a_rest(stage, holder)
     holder.cut_off()
     stage.cluster.advance(KEEP_S - LEASE_S / 2)
-    assert held.lease_rest_s() >= LEASE_S / 2
+    assert held._lease_rest_s() >= LEASE_S / 2
     holder.goes_to = 2
     stage.outlives(held, stage.waiter(), at=2)
 
@@ -173,7 +173,7 @@ def test_holders_and_candidates_retain_their_sessions_while_a_majority_stalls(st
     term = stage.call(leader, leader.client.election("chair").campaign)
     programs += [leader, waiter(stage, lambda client: client.election("chair").campaign())[0]]
     stage.cluster.advance(2 * LEASE_S)
-    sessions = [program.client.connection.session for program in programs]
+    sessions = [program.client._connection.session for program in programs]
     for program in programs:
         program.goes_to = 3 if 1 in stalled else 1  # it answers, but has no lease
     pause(stage, stalled, 3)
@@ -196,7 +196,7 @@ def test_a_resting_holder_and_a_waiter_leave_a_failed_node(fault):
     if fault == "minority":
         isolate(stage, 1)
     stage.cluster.advance(4 * LEASE_S)
-    assert [each.client.connection.session.channel.welcome["node"]["id"] for each in (holder, program)] == [2, 2]
+    assert [each.client._connection.session.channel.welcome["node"]["id"] for each in (holder, program)] == [2, 2]
     stage.outlives(held, call, at=2)
     stage.call(holder, held.release)
     assert stage.result(call).valid
@@ -205,7 +205,7 @@ def test_a_resting_holder_and_a_waiter_leave_a_failed_node(fault):
 def test_a_holder_does_not_leave_a_draining_node_for_one_without_a_lease():
     stage = KeepStage()
     holder, held = stage.holder()
-    session = holder.client.connection.session
+    session = holder.client._connection.session
     isolate(stage, 2)
     stage.cluster.advance(2 * LEASE_S)
     stage.call(holder, lambda: session.call("drain", {"on": True}))
@@ -218,7 +218,7 @@ def test_a_waiter_that_reaches_no_node_is_told_so():
     stage = KeepStage()
     stage.holder(node=2)
     program, call = waiter(stage)
-    program.client.connection.patience = 0
+    program.client._connection.patience = 0
     stage.cluster.advance(LEASE_S)
     program.cut_off()
     stage.until(call.ended, KEEP_S + 2 * LEASE_S)

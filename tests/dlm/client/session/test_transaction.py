@@ -60,7 +60,7 @@ def test_a_transaction_is_the_owner_of_what_is_asked_inside(
 
 
 def test_a_transaction_belongs_to_its_client_and_its_task(channel: Any, locks: dlm.Client) -> None:
-    other = dlm.Client.over(type(channel)(), clock_us=lambda: channel.now)
+    other = dlm.Client._over(type(channel)(), clock_us=lambda: channel.now)
 
     async def work(xid: int) -> int:
         with locks.transaction(xid), other.transaction(9):

@@ -111,7 +111,7 @@ def test_a_lock_in_a_minority_ends_before_the_next_begins_and_stays_lost(remote:
     stage.cluster.advance(3 * LEASE_S)
     assert stage.locks.lockers[1].replica.open
     assert not held.valid
-    assert held.lost_reason is not None
+    assert held._lost_reason is not None
 
 
 def test_the_reply_to_resume_waits_for_the_grace_period_of_any_node() -> None:
@@ -146,7 +146,7 @@ def test_a_holder_whose_cable_comes_back_during_a_break_does_not_escape(back_aft
     holder.goes_to = 2
     holder.channel.mend()
     stage.takes_over(waiter, held)
-    assert held.lost_reason == "broken"
+    assert held._lost_reason == "broken"
     assert len(stage.result(breaking)) == 1
 
 
@@ -176,7 +176,7 @@ def test_a_parked_lock_is_taken_away_when_it_has_been_resumed(command: str) -> N
     assert not taking.ended()
     holder.goes_to = 2
     assert not isinstance(stage.result(taking), dlm.DLMError)
-    assert held.lost_reason == "broken"
+    assert held._lost_reason == "broken"
     assert not stage.kept()
 
 

@@ -73,7 +73,7 @@ def test_a_crash_right_after_a_restart_costs_no_lock_without_a_rival():
     stage.crash(1)
     stage.cluster.advance(2 * LEASE_S)
     stage.start(1)
-    stage.until(lambda: held.valid or held.lost_reason not in (None, "lease"))
+    stage.until(lambda: held.valid or held._lost_reason not in (None, "lease"))
     assert held.valid
 
 

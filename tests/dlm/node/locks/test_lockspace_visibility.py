@@ -42,9 +42,9 @@ def test_why_ends_at_a_closed_lockspace(cores, waited_us):
     answer = cores.call(1, "dlm", "why", BOB, name=b"door")
     assert "secret" not in repr(answer)
     assert "vault" not in repr(answer)
-    assert str(Why.from_answer(answer)).splitlines()[2:] == [f"    it waits {HIDDEN}"]
+    assert str(Why._from_answer(answer)).splitlines()[2:] == [f"    it waits {HIDDEN}"]
     for session in (ANN, ROOT):
-        assert "(secret-program)" in str(Why.from_answer(cores.call(1, "dlm", "why", session, name=b"door")))
+        assert "(secret-program)" in str(Why._from_answer(cores.call(1, "dlm", "why", session, name=b"door")))
 
 
 @pytest.mark.parametrize("victim", [BOB, ROOT])

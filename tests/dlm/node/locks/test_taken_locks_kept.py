@@ -36,7 +36,7 @@ def test_a_lock_that_was_kept_again_for_a_shorter_time():
     """Its client may never get the second reply, and then relies on the first one."""
     stage = KeepStage()
     holder, held = stage.holder()
-    reply = held._session.request("keep", {"h": held.serial, "secret": held._record.kept.secret, "keep_us": 1000})
+    reply = held._session.request("keep", {"h": held._serial, "secret": held._record.kept.secret, "keep_us": 1000})
     stage.until(reply.done)
     assert reply.error is None
     break_behind_a_partition(stage, holder, held)

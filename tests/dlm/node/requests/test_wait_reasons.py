@@ -27,7 +27,7 @@ def waits(bus: Bus, node: int, **about: Any) -> dict[str, dict[str, Any]]:
         assert row["for"] in FOR
         assert row["text"]
         assert row["remedy"]
-        assert next(Withheld.from_row(row).lines()) == row["text"]
+        assert next(Withheld._from_row(row)._lines()) == row["text"]
     assert [FOR.index(row["for"]) for row in rows] == sorted(FOR.index(row["for"]) for row in rows)
     return {row["for"]: row for row in rows}
 

@@ -16,7 +16,7 @@ def why(bus: Bus, node: int, name: bytes = b"A") -> Why:
     rid = bus.call(node, "why", name=name)
     if bus.result(rid) is None:  # it asks other nodes
         bus.run()
-    return Why.from_answer(bus.result(rid))
+    return Why._from_answer(bus.result(rid))
 
 
 def hold(bus: Bus, node: int, name: bytes, owner: int, mode: int = EX, **args: Any) -> int:

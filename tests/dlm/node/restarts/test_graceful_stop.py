@@ -19,7 +19,7 @@ def test_a_stop_that_needs_several_leases_loses_no_lock():
     stage = KeepStage(keep_s=3 * LEASE_S)
     program = stage.program(1)
     handles = [acquire(stage, program, f"r{number}") for number in range(60)]
-    program.client.connection.keeper.keeps.batches.size = 1
+    program.client._connection.keeper.keeps.batches.size = 1
     program.lag, began = int(LEASE_S / 4 * 1e6), stage.cluster.now
     stage.stop(1)
     assert stage.cluster.now - began > 3 * LEASE_S
@@ -33,7 +33,7 @@ def test_a_stop_right_after_an_undone_drain_waits_for_the_queued_messages():
     stage = KeepStage(keep_s=3 * LEASE_S)
     program = stage.program(1)
     handles = stage.call(program, program.client.all(*map(str, range(WINDOW))).acquire)
-    program.client.connection.keeper._stepping_back.size = WINDOW
+    program.client._connection.keeper._stepping_back.size = WINDOW
     more = stage.call(program, program.client.all(*"abcdefgh").acquire)
     stage.call(program, lambda: more._session.call("drain", {"on": True}))
     stage.until(lambda: more.kept)
@@ -53,7 +53,7 @@ def half_way_through_a_stop(stage):
     """A program has had some of its locks kept, one at a time, by its stopping node."""
     program = stage.program(1)
     handles = [acquire(stage, program, f"r{number}") for number in range(20)]
-    program.client.connection.keeper.keeps.batches.size = 1
+    program.client._connection.keeper.keeps.batches.size = 1
     program.lag = int(LEASE_S / 50 * 1e6)
     stage.cluster[1].leave()
     stage.until(lambda: handles[4].kept)
@@ -180,10 +180,10 @@ def test_remote_holders_move_in_turns_even_if_that_takes_longer_than_the_keep_ti
             connecting.remove(program)
             return await connect()
 
-        program.client.connection.new_channel = slowly
+        program.client._connection.new_channel = slowly
 
     for program in programs:
-        slow_down(program, program.client.connection.new_channel)
+        slow_down(program, program.client._connection.new_channel)
     stage.stop(1)
     stage.cluster.advance(4 * LEASE_S)
     assert all(held.valid for held in handles)
@@ -199,10 +199,10 @@ def test_slow_moves_do_not_make_the_node_dismiss_the_clients_that_wait():
             await program.process.sleep(int(1.5 * LEASE_S * 1e6))
             return await connect()
 
-        program.client.connection.new_channel = slowly
+        program.client._connection.new_channel = slowly
 
     for program in programs:
-        slow_down(program, program.client.connection.new_channel)
+        slow_down(program, program.client._connection.new_channel)
     stopping = stage.locks.lockers[1].graceful_stop
     stage.cluster[1].leave()
     stage.until(lambda: stopping._queued)

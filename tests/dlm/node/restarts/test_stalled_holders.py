@@ -98,7 +98,7 @@ def test_a_grant_to_a_waiter_on_a_dead_host_is_not_kept():
 def test_the_lock_of_a_program_that_is_slow_to_exit_is_not_kept():
     stage = KeepStage()
     holder, held = stage.holder(keep=None)
-    holder.client.connection.keeper.at_exit()
+    holder.client._connection.keeper.at_exit()
     stage.cluster.advance(LEASE_S)
     assert (held.valid, stage.locks.lockers[1].replies.confirmations.keeps) == (True, 0)
 

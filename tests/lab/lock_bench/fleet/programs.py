@@ -145,18 +145,18 @@ class _Program:
 
     def count_interrupted(self) -> int:
         def was_interrupted(held: dlm.Held) -> bool:
-            note = held._session.registered.get(held.serial)
-            return note is None or bool(held.loss_now() or note.lapse) or id(held) in self._reported
+            note = held._session.registered.get(held._serial)
+            return note is None or bool(held._loss_now() or note.lapse) or id(held) in self._reported
 
         return sum(map(was_interrupted, self._handles))
 
     # These two make no look, because a valid one would erase ``lapse``.
 
     def is_suspended(self) -> bool:
-        return any(held.loss_now() == "lease" for held in self._handles)
+        return any(held._loss_now() == "lease" for held in self._handles)
 
     def count_lost(self) -> int:
-        return sum(held.released or held.loss_now() is not None for held in self._handles)
+        return sum(held.released or held._loss_now() is not None for held in self._handles)
 
     def _watch(self, held: dlm.Held) -> None:
         """``on_lost`` would give the lock up at a suspension."""

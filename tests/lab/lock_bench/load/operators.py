@@ -148,7 +148,7 @@ def _fill(cluster: LocalCluster, size: Size, stack: ExitStack) -> None:
     stack.callback(held.clear)
     for number in range(size.clients):
         lock(number, f"queue/{number % QUEUES}", EX)
-    channel = stuck.session.channel
+    channel = stuck._latest_session.channel
     cluster.wait(lambda: channel.call("dlm", "stats", {})["waiters"] == size.clients, "not all clients wait")
 
 

@@ -159,7 +159,7 @@ class _Bystander:
 
     def _views(self) -> int:
         return int(
-            self._locks.session.channel.call("node", "status", {}, WAIT_S)["ring"]["counters"][
+            self._locks._latest_session.channel.call("node", "status", {}, WAIT_S)["ring"]["counters"][
                 "operational_entered"
             ]
         )

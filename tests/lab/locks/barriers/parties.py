@@ -71,31 +71,31 @@ class Meeting:
         except EXPECTED as error:
             self.met[f"party: {type(error).__name__}"] += 1
         finally:
-            claims.abandon()
+            claims._abandon()
 
     def _passed(self, passage: Passage) -> None:
-        self.met["passed by the table" if len(passage.gate.value) != 16 else "passed by the former recipe"] += 1
+        self.met["passed by the table" if len(passage._gate.value) != 16 else "passed by the former recipe"] += 1
         self.numbers[passage.number] += 1
         if passage.number >= self.parties or self.openings * self.parties > self.started:
             raise Violation("BARRIER-EARLY", f"{self}: {self.started} calls have got {dict(self.numbers)}")
 
     async def _stay(self, program: Program, barrier: AsyncBarrier, passage: Passage, stay_us: int) -> None:
         for other in self._others_inside():
-            if (other.generation, other.number) == (passage.generation, passage.number) and passage.seat.valid:
+            if (other.generation, other.number) == (passage.generation, passage.number) and passage._seat.valid:
                 raise Violation("BARRIER-ROUND", f"{self}: two parties are inside as {passage}")
         self.inside[id(passage)] = passage
         try:
             await program.process.sleep(stay_us)
         finally:
             del self.inside[id(passage)]
-        peers = self._others_inside() if passage.gate.valid else []  # else the generations may have begun again
+        peers = self._others_inside() if passage._gate.valid else []  # else the generations may have begun again
         await barrier._leave(passage, None)
         self.met["left together"] += 1
         if any(other.generation == passage.generation for other in self._others_inside() if other in peers):
             raise Violation("BARRIER-LEAVE", f"{self}: {program} has left before another party")
 
     def _others_inside(self) -> list[Passage]:
-        return [each for each in self.inside.values() if each.seat.valid and each.gate.valid]
+        return [each for each in self.inside.values() if each._seat.valid and each._gate.valid]
 
     def check_together(self) -> None:
         """Judge the calls that have ended, once the cluster is calm. Raises ``Violation``."""

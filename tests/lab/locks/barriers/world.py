@@ -115,7 +115,7 @@ class World(facts.World):
         async def lock() -> None:
             with suppress(Interrupted, DLMError):
                 call = program.client.acquire(f"{meeting.name}/barrier", Mode.NL, cache=False)
-                (await program.process.interrupted_after(self.timing.lease, call)).abandon()
+                (await program.process.interrupted_after(self.timing.lease, call))._abandon()
 
         program.process.spawn(lock)
 

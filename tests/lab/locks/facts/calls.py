@@ -127,7 +127,7 @@ class Call:
         """Like the library of 0.6.0, repeat the request until it has taken effect."""
         while True:
             held.check()
-            reply = held._session.request("pin", {"h": held.serial, "on": on})
+            reply = held._session.request("pin", {"h": held._serial, "on": on})
             await self._program.process.wait(reply.done, None, reply)
             if refusals.result(reply, held.name)["pinned"] == on:
                 return
@@ -170,7 +170,7 @@ class Call:
             held.value = b"%d" % value
             await write_and_release(held)
         finally:
-            held.abandon()
+            held._abandon()
         self._judge(history.read, value, self.began, self.now, amount)
 
     async def read_counter(self) -> None:
@@ -265,7 +265,7 @@ class Call:
             held.value = value or b""
             await write_and_release(held)
         finally:
-            held.abandon()
+            held._abandon()
         self._confirmed(change)
 
     async def read_group(self) -> None:
@@ -274,7 +274,7 @@ class Call:
         try:
             await self._pin(held, True)
         finally:
-            held.abandon()
+            held._abandon()
         self._judge(self._register().read, (held.value or None,), self.began, self.now)
 
     # -- lockspaces
@@ -353,7 +353,7 @@ class Call:
             held.value = b"%d" % self.now
             await held.release()
         finally:
-            held.abandon()
+            held._abandon()
 
     async def recover(self) -> None:
         """Hold a lock in a lockspace that is open to all, and that demands a recovery after a crash."""
@@ -369,7 +369,7 @@ class Call:
             await self._program.process.sleep(self._rng.randint(1, self._lease))
         finally:
             facts.writers.pop(held, None)
-            held.abandon()
+            held._abandon()
 
     # -- an operator
 
@@ -392,7 +392,7 @@ class Call:
         self.name = "accept_loss"
         self._guarantee.open_gap(self)
         try:
-            if await self._client.attempt(accept_loss):
+            if await self._client._attempt(accept_loss):
                 self._facts.met["loss accepted"] += 1
         finally:
             self._guarantee.close_gap(self)

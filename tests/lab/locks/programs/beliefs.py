@@ -36,7 +36,7 @@ def _look_at(held: LockHandle) -> tuple[str | None, int]:
     A handle remembers a loss that it sees. A program that does not look has no such help, so the rules ask a copy.
     """
     twin = _copy_of(held)
-    return twin.loss_now(), twin.kept_until()
+    return twin._loss_now(), twin._kept_until()
 
 
 class _Twin(Record):
@@ -71,7 +71,7 @@ class Belief:
         self.name = join_name(held.space, held.name)
         welcome = held._session.channel.welcome
         self.node: int = welcome["node"]["id"]
-        self.lock: tuple[int, int] = welcome["session"], held.serial
+        self.lock: tuple[int, int] = welcome["session"], held._serial
         self.fence = 0  #: the last one that the rules have judged
         self.since = program.process.scheduler.now
         self.got_at = program.clock()  #: When it got the handle, or last renewed its hold limit.
@@ -102,7 +102,7 @@ class Belief:
     def is_between_sessions(self) -> bool:
         """True if the handle's session has ended, or has lost the lock, and no other one has it yet."""
         held, kept = self.held, self.held._record.kept
-        has_ended = held._session.closed or held._session.lease()[0] > held.generation
+        has_ended = held._session.closed or held._session.lease()[0] > held._generation
         return bool(has_ended or (kept is not None and kept.place.over))
 
     def drop_handle(self) -> None:
@@ -123,10 +123,10 @@ class Belief:
         held, program = self.held, self.program
         if self.loss not in (None, "lease"):
             return None
-        loss, until = held.lost_reason, held.kept_until()
+        loss, until = held._lost_reason, held._kept_until()
         end = until or held._session.lease()[1]
         is_doubtful = self.loss or (held._record.kept is not None and not until and self.is_between_sessions())
-        if is_doubtful or program.clock() >= min(end, held.hold_until() or end):  # a resting keeper lacks leases
+        if is_doubtful or program.clock() >= min(end, held._hold_until() or end):  # a resting keeper lacks leases
             loss, until = _look_at(held)
         self.kept_until = until or self.kept_until
         before, self.loss = self.loss, loss

@@ -69,7 +69,7 @@ class RandomCalls:
         process, rng = self.program.process, self._rng
         while True:
             await process.sleep(1 + int(rng.expovariate(1 / (self.slowness * self._habits.interval))))
-            if self._world.over or self.program.client.connection.closed:
+            if self._world.over or self.program.client._connection.closed:
                 break
             try:
                 await self._act()
@@ -172,7 +172,7 @@ class RandomCalls:
     async def _make_release(self, held: AsyncHandle, **args: bool) -> None:
         """Release a lock. The rule RETURN limits the call, unless it writes the value block of an ordinary lock."""
         has_value = not isinstance(held, AsyncTerm) and any(each.value_dirty for each in held._records)
-        if not (has_value or "invalidate" in args) or all(part.kept_until() for part in held._parts):
+        if not (has_value or "invalidate" in args) or all(part._kept_until() for part in held._parts):
             self.release_began = self._world.cluster.scheduler.now
         try:
             with (
@@ -428,7 +428,7 @@ class RandomCalls:
         old, new, timeout = held.mode, self._rng.choice([self._mode(), self._mode(), Mode.NL]), self._timeout()
         more = [Flag.QUECVT] if new in QUECVT_FROM[old] else []
         flags = self._flags(*more, *([] if timeout == 0 else [Flag.CONVDEADLK]))
-        if held.hold_until():
+        if held._hold_until():
             flags &= ~Flag.PERSISTENT
         if held.converting:  # an interrupted one has no reply yet
             return

@@ -24,7 +24,7 @@ class Loss:
         self._program = program = belief.program
         self._held = held = belief.held
         self._lease = program.world.cluster.options.timing.lease
-        self._names = {(session, held.serial) for session in program.sessions}
+        self._names = {(session, held._serial) for session in program.sessions}
         self.granted = min(incidents.granted.get(name, belief.since) for name in self._names)
         self._node: int = held._session.channel.welcome["node"]["id"]
         self._is_keepable = belief.may_be_kept() and self._names.isdisjoint(incidents.not_keepable)
@@ -49,13 +49,13 @@ class Loss:
         """The program has ended the handle itself."""
         if self._reason == "space_closed":
             return self._held.space in self._program.closed_spaces
-        return self._program.client.connection.closed
+        return self._program.client._connection.closed
 
     def limit_is_over(self) -> bool:
         """The hold limit has passed since the grant. The library's question about the rest may count twice."""
         belief = self._belief
         held_for = self._incidents.now - self.granted + (1 + LIMIT_ERROR) * (belief.since - self.granted)
-        is_due = self._program.clock() >= self._held.hold_until()  # which a confirmed renewal has moved
+        is_due = self._program.clock() >= self._held._hold_until()  # which a confirmed renewal has moved
         return self._reason == "max_hold" and is_due and 0 < (1 - LIMIT_ERROR) * belief.limit <= held_for
 
     def was_taken(self) -> bool:

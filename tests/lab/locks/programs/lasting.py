@@ -28,14 +28,14 @@ class Holding(RandomCalls):
         if not self.held:
             await self._take()
             return
-        held, state = self.held[0], self.program.client.connection.state()[0]
+        held, state = self.held[0], self.program.client._connection.state()[0]
         if not self._look(held) or self._happens({"suspended": 0.15, "offline": 0.03}.get(state, 0.01)):
             if held.kept and state != "open":
                 self._world.met[f"kept lock released while {state}"] += 1
             await self._give_up(held)
         elif isinstance(held, AsyncHeld) and not held.converting and self._happens(0.08):
             await self._change(held)
-        elif self._habits.renewing and held.hold_until() and self._happens(0.7):
+        elif self._habits.renewing and held._hold_until() and self._happens(0.7):
             self._renew(held)
 
     async def _take(self) -> None:
@@ -58,7 +58,7 @@ class Holding(RandomCalls):
 
     async def _change(self, held: AsyncHeld) -> None:
         call = f"convert({held.name!r})"
-        if held.kept and not (self._habits.only_keepable or held.hold_until()) and self._happens(0.2):
+        if held.kept and not (self._habits.only_keepable or held._hold_until()) and self._happens(0.2):
             await self._make(call, held.convert(held.mode, flags=Flag.PERSISTENT))
             self._world.met["kept lock made persistent"] += 1
             await self._release(held)
@@ -133,4 +133,4 @@ class Counting(RandomCalls):
             raise Violation("COUNTER", f"{program}: {counter!r} has gone from {self._sum} to {total}")
         self._world.met["counter continued from a restored table"] += self._world.is_restored and self._sum > 0
         self._sum = total if tables_begun == self._tables_begun else 0
-        self._world.met["counter with keep=True" if program.client.connection.keep else "counter"] += 1
+        self._world.met["counter with keep=True" if program.client._connection.keep else "counter"] += 1

@@ -132,7 +132,7 @@ class Programs(Plugin):
         habits, rng = self.habits, self._rng
         program.roams &= rng.random() >= habits.one_address
         if rng.random() < habits.keeping_clients:
-            program.client.connection.keep = True
+            program.client._connection.keep = True
         is_busy = program.home.id == 1 + self.cluster.options.seed % len(self.cluster.nodes)
         names = range(3 * habits.holders * habits.programs + 2)  # so few that some have a waiter
         for number in rng.sample(names, habits.holders if is_busy else 1):
@@ -179,7 +179,7 @@ class Programs(Plugin):
         channels = [program.channel for program in self.running if program.node is node and program.channel]
         if any(getattr(channel.end, "deadline", 0) > node.clock() for channel in channels):
             return False
-        if any(program.client.connection.keeper.locks for program in self.running if program.node is node):
+        if any(program.client._connection.keeper.locks for program in self.running if program.node is node):
             return False
         return not (self.running and node.id in self.doors and self.doors[node.id].gives_leases())
 
@@ -191,7 +191,7 @@ class Programs(Plugin):
             is_full = len(door.locker.graceful_stop._moving) >= self.habits.moving_together
             self.met["client waits for its turn to move"] += is_full
         elif verb in ("keep", "resume"):
-            for keeper in [each.client.connection.keeper for each in self.running if session in each.sessions]:
+            for keeper in [each.client._connection.keeper for each in self.running if session in each.sessions]:
                 batches = keeper.keeps.batches if verb == "keep" else keeper.moves.batches
                 self.met[f"{verb.upper()} waits for its batch"] += bool(batches.queue)
 
@@ -241,7 +241,7 @@ class Programs(Plugin):
             busy = [calls.call or "release()" for calls in tasks if calls.call or calls.held]
             if busy and not removed:
                 return f"{program}: {busy[0]} has not ended"
-            program.client.connection.closed = True
+            program.client._connection.closed = True
             if program.channel is not None:
                 program.channel.close()
             self.replace(program)

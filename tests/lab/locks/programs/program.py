@@ -102,12 +102,12 @@ class Program:
 
     async def _connect(self) -> SimChannel:
         """Open a channel. While it only competes with an open session, that session stays the program's own."""
-        session = self.client.connection.session
+        session = self.client._connection.session
         if session is None or not isinstance(previous := session.channel, RemoteChannel) or not previous.is_open:
             return await self._open_channel()
 
         def return_to_previous(_: str = "") -> None:
-            if self.client.connection.session is session:
+            if self.client._connection.session is session:
                 self.channel, self.home = previous, previous.end.door.node
 
         try:
@@ -188,7 +188,7 @@ class Program:
 
     def time_to_resume(self) -> int:
         """Return the µs that it may need to resume its locks at a working node: a lease, and a trip per batch."""
-        options, keeper = self.world.cluster.options, self.client.connection.keeper
+        options, keeper = self.world.cluster.options, self.client._connection.keeper
         trip = 2 * options.nodes * options.links.delay_high + 2 * self.way + self.longest_lag
         return self._timing.lease + trip * (
             1 + max(len(keeper.locks), len(self.beliefs)) // self.world.habits.batch

@@ -66,7 +66,7 @@ def reporting(level: int) -> Iterator[None]:
 
 def _counting(method: Callable[..., Flow[Any]], kind: str) -> Callable[..., Flow[Any]]:
     def counted(self: Any, *args: Any, **options: Any) -> Flow[Any]:
-        callbacks = getattr(self, "_client", self).connection.observers.values()
+        callbacks = getattr(self, "_client", self)._connection.observers.values()
         reports = next(each for each in callbacks if isinstance(each, Reports))
         return reports.counted(kind, method(self, *args, **options))
 
@@ -104,7 +104,7 @@ class Reports:
 
     def judge(self) -> None:
         """The program is about to exit. Raises ``Violation``."""
-        if (observer := self._program.client.connection.observer) is not None:
+        if (observer := self._program.client._connection.observer) is not None:
             observer.journal.write()
         released = Counter(kind for records, kind in self._granted.items() if all(one.released for one in records))
         for kind in sorted(self._begun | self._reported):

@@ -165,7 +165,7 @@ class World(facts.World):
 
         async def abandon() -> None:
             if use.permit is not None:
-                use.permit.abandon()
+                use.permit._abandon()
 
         self._programs[use].process.spawn(abandon)
 

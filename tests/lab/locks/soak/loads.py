@@ -113,7 +113,7 @@ class NotedLocks:
             self._session = None
         if self._session is None:
             channel = ipc.connect(place.url, place.book.client)
-            self._session = Session(place.node, channel, dlm.Client.over(channel))
+            self._session = Session(place.node, channel, dlm.Client._over(channel))
         return self._session
 
 

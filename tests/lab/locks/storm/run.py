@@ -454,7 +454,7 @@ def _prove(book: Notebook, op: int, node: str, locks: dlm.Client, name: str) -> 
     except (dlm.LockError, dlm.NotConnected) as error:
         book.write(What.RETURN, op=op, result=Result.NO, reason=str(error))
         return [Problem("proof", f"{name} is not free at node {node}: {error}")]
-    deadline = locks.session.lease()[1]
+    deadline = locks._latest_session.lease()[1]
     book.write(What.RETURN, op=op, result=Result.OK, mode="EX", fence=held.fence, deadline=deadline)
     book.write(What.CALL, op=op + 1, verb=Verb.RELEASE, handle=op)
     held.release()

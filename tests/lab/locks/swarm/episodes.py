@@ -191,7 +191,7 @@ class Episodes(Plugin):
     def _restart_after_burst(self, node: SimNode) -> Steps:
         """A program gets many locks simultaneously. Its node stops, mostly while it asks for tickets (M28)."""
         program, count = self._world.start(node), self._rng.randint(2, 8)
-        keeper, handles = program.client.connection.keeper, list[AsyncHeld]()
+        keeper, handles = program.client._connection.keeper, list[AsyncHeld]()
 
         async def acquire(number: int) -> None:
             handles.append(await program.client.acquire(b"young%d/%d" % (program.pid, number)))
@@ -213,7 +213,7 @@ class Episodes(Plugin):
         yield from self._restart(node)
         yield from self._recovery()
         program.process.spawn(program.client.close)
-        yield from self._until(lambda: program.client.connection.closed, "the end of the program with the burst")
+        yield from self._until(lambda: program.client._connection.closed, "the end of the program with the burst")
 
     # -- disasters
 
@@ -314,7 +314,7 @@ class Episodes(Plugin):
             await program.client.close()
 
         first_holder.process.spawn(hold_first)
-        yield from self._until(lambda: program.client.connection.closed, "the end of the stalled program")
+        yield from self._until(lambda: program.client._connection.closed, "the end of the stalled program")
         self._world.met["stall after a grant"] += 1
 
     def _strand_holder(self, node: SimNode) -> Steps:
@@ -342,5 +342,5 @@ class Episodes(Plugin):
         yield outage
         node.resume()
         self._cluster.network.drop = None
-        yield from self._until(lambda: program.client.connection.closed, "the end of the remote holder")
+        yield from self._until(lambda: program.client._connection.closed, "the end of the remote holder")
         self._world.met["resting holder stranded"] += 1

@@ -257,7 +257,7 @@ class Operators:
             return
         node = self._rng.choice(list(self._cluster.nodes.values()))
         if node.up:
-            answer = "delivery" if node.core.config.settings.is_stable else "stable"
+            answer = "delivery" if node.core.config._settings.is_stable else "stable"
             self._cluster.disturbed()
             node.request(SESSION, 0, "nodes", "configure", {"settings": {"locks.answer": answer}})
         self._scheduler.sometime(self._rng, 2 * self._token, self._switch_answer)

@@ -79,7 +79,7 @@ class SimMember(Process):
         return Thread(self, partial(self.management.commands.run, verb, args, 0), verb).start()
 
     def change_secret(self, secret: ClusterKey) -> Thread[Any]:
-        configure = partial(self.management.duties.configure, secret.secret, False, None, None, None)
+        configure = partial(self.management.duties.configure, secret._secret, False, None, None, None)
         return Thread(self, configure, "new secret").start()
 
     def change_nodes(self, verb: str, **args: Any) -> None:

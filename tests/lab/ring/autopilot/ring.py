@@ -78,10 +78,10 @@ class Daemon(SimNode):
     """One process of the node that a host has on its disk."""
 
     def __init__(self, ring: Ring, host: Host, stored: StoredNode) -> None:
-        config = replace(ring._config, node=stored.node, peers=stored.node_list.peers, stored_peers=True)
-        config = replace(config, admitted_in=stored.node_list.added_in(stored.node) or 0)
+        config = replace(ring._config, node=stored.node, peers=stored.node_list.peers, _stored_peers=True)
+        config = replace(config, _admitted_in=stored.node_list.added_in(stored.node) or 0)
         assert stored.node_list.files is not None
-        config = config.with_settings(stored.node_list.files)
+        config = config._with_settings(stored.node_list.files)
         if declared := ring.world.plan.declared:
             lease, keep = declared[(stored.node - 1) % len(declared)]
             config = replace(config, timing=replace(config.timing, lease=lease, keep=keep))

@@ -229,9 +229,9 @@ class KeyStores(Plugin):
                 former.crash()
                 former.lose_disk()
             host = self.cluster.enlist(peer, node_list.peers, former)
-            host.config = replace(host.config, admitted_in=added)
+            host.config = replace(host.config, _admitted_in=added)
             if node_list.files is not None:
-                host.config = host.config.with_settings(node_list.files)
+                host.config = host.config._with_settings(node_list.files)
             self.cluster.scheduler.after(self._rng.randrange(self.cluster.options.timing.consensus), host.start)
 
 

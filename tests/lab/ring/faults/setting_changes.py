@@ -49,7 +49,7 @@ class SettingChanges(Plugin):
         if node_list is None or node_list.settings is None:
             return
         for node in cluster.nodes.values():
-            if differ := node.core.config.settings.differences(node_list.settings):
+            if differ := node.core.config._settings.differences(node_list.settings):
                 raise Violation("SETTINGS", f"node {node.id} does not go by the settings in force: {differ}")
 
     def _act(self) -> None:
@@ -63,7 +63,7 @@ class SettingChanges(Plugin):
             self.cluster.disturbed()
             nodes[0].request(SESSION, 0, "nodes", "configure", {"settings": values})
         else:
-            self._edit(nodes[:1] if way == "one file" else nodes, nodes[0].config.settings.changed(values))
+            self._edit(nodes[:1] if way == "one file" else nodes, nodes[0].config._settings.changed(values))
 
     def _values(self) -> dict[str, Any]:
         """Draw new values. The token timeout never grows beyond the run's, as ``bounds`` count with that."""
@@ -92,7 +92,7 @@ class SettingChanges(Plugin):
         if node.incarnation:
             agreed = node.core.node_list.settings is not None
             quorum = settings.quorum if agreed else node.config.quorum
-            node.config = node.config.with_settings(replace(settings, quorum=quorum))
+            node.config = node.config._with_settings(replace(settings, quorum=quorum))
             node.restart(cleanly=self._rng.random() < 0.5, wanted=lambda: self._active)
         pause = self.cluster.options.timing.consensus
         self.cluster.scheduler.sometime(self._rng, pause, self._edit, rest, settings)

@@ -74,7 +74,7 @@ class GroupPlugin(SessionsPlugin):
     def disconnect(self, session: SimSession) -> None:
         for member in _members(session):
             self.rules[member.name].ended.add(member.process)
-            member.arrived.listeners.clear()
+            member._arrived.listeners.clear()
         super().disconnect(session)
 
     # -- what the programs do
@@ -115,7 +115,7 @@ class GroupPlugin(SessionsPlugin):
         data = None if number % 2 else f"{number} in {name}, {self._joins[number, name]}".encode()
         member = session.groups.new_group(_Member, name)
         member.process, member.sent = Process(node.id, number, f"program {number}", number, "", data), []
-        member.arrived.listeners.add(partial(self._read, member))
+        member._arrived.listeners.add(partial(self._read, member))
         verb, args = session.groups.join(member, data, None)
 
         def joined(error: Exception | None) -> None:
@@ -132,7 +132,7 @@ class GroupPlugin(SessionsPlugin):
                 self._check_own(member)
                 session.groups.forget(member)
 
-        if member.send_buffer.is_idle():
+        if member._send_buffer.is_idle():
             member.leaving = True
             self.rules[member.name].leaving.add(member.process)
             member.ask("leave", {"group": member.name}, self._awaited(member, "leave", left))
@@ -140,7 +140,7 @@ class GroupPlugin(SessionsPlugin):
     def _send(self, member: _Member) -> None:
         rng, process = self._rng, member.process
         order = rng.choice(("agreed", "safe"))
-        wait = member.send_buffer.is_idle() and rng.random() < 0.5
+        wait = member._send_buffer.is_idle() and rng.random() < 0.5
         for _ in range(1 if wait else rng.choice((1, 1, 3))):
             self.met["sent"] += 1
             data = payload(f"{process.session}/{member.name}", self.met["sent"], order == "safe")
@@ -149,7 +149,7 @@ class GroupPlugin(SessionsPlugin):
                 answered = partial(self._answered, member, data, bool(member.view and member.view.primary))
                 member.send_and_wait(data, order, self._awaited(member, "send", answered))
             else:
-                member.send_buffer.put(data, order)
+                member._send_buffer.put(data, order)
         if self._seed % 10 == 9 and rng.random() < 0.3:  # as a node does before it stops
             member.ask("flush", {}, self._awaited(member, "flush", self._flushed))
 
@@ -182,9 +182,9 @@ class GroupPlugin(SessionsPlugin):
         rules = self.rules[member.name]
         if member.is_removed:
             return
-        member.is_removed = member.gone is not None  # first, because the end of the stream calls this again
+        member.is_removed = member._gone is not None  # first, because the end of the stream calls this again
         try:
-            while isinstance(event := member.take(0), View | Message):
+            while isinstance(event := member._take(0), View | Message):
                 if member.me != member.process:
                     raise Violation("CPG-G1", f"{member.process} takes itself for {member.me}")
                 rules.read(rules.reader(member.me), event)
@@ -231,7 +231,7 @@ class GroupPlugin(SessionsPlugin):
         members = [member for session in self.sessions.values() for member in _members(session)]
         if any(member.is_removed for member in members):
             return "a slow member has not left"
-        return "" if all(member.send_buffer.is_idle() for member in members) else "messages wait for a node"
+        return "" if all(member._send_buffer.is_idle() for member in members) else "messages wait for a node"
 
     def _await_safe_messages(self, cluster: SimCluster, members: list[_Member]) -> None:
         """A node may have accepted a SAFE message just before the end. It gets the time that EVS-E25 allows."""

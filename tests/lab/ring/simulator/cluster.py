@@ -75,7 +75,7 @@ class SimCluster:
         self._config = config = ClusterConfig(
             "sim", 1, peers, self.options.timing, packet_bytes=self.options.packet_bytes,
             accelerated=self.options.accelerated, send_queue=self.options.send_queue, quorum=self.options.quorum,
-            messages_per_visit=self.options.messages_per_visit, answer="delivery",
+            _messages_per_visit=self.options.messages_per_visit, answer="delivery",
         )  # fmt: skip
         leases = self.options.leases or (self.options.timing.lease,) * len(peers)
         timings = [replace(self.options.timing, lease=lease) for lease in leases]

@@ -122,12 +122,12 @@ class SimRuntime(Runtime):
         program = self._program
         program.look()
         if self._is_drained:
-            await self.wait(inbox.has_events, timeout, inbox.arrived)
+            await self.wait(inbox._has_events, timeout, inbox._arrived)
             await self.sleep(0)  # do not step inside the node's or the caller's code
         while (rest := program.stalled_until - self.scheduler.now) > 0:
             await self.sleep(rest)
         self._is_drained = False
-        if (event := inbox.take(0)) is None:
+        if (event := inbox._take(0)) is None:
             self._is_drained = True
         return event
 

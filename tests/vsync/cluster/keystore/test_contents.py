@@ -30,12 +30,12 @@ def test_each_field_changes_the_digest() -> None:
 
 
 def test_only_autopilot_makes_it_version_2() -> None:
-    assert PLAIN.packed == msgpack.packb([1, 1, b"this cluster", [KEY.secret, None, None], PEM, [], [], []])
+    assert PLAIN.packed == msgpack.packb([1, 1, b"this cluster", [KEY._secret, None, None], PEM, [], [], []])
     row = msgpack.unpackb(WITH_AUTOPILOT.packed)
     assert row == [
         2,
         *msgpack.unpackb(PLAIN.packed)[1:],
-        [OTHER_KEY.secret, 3, 5000, ["12345678"], [[4, 2]], [[[2, 1], 9, False]]],
+        [OTHER_KEY._secret, 3, 5000, ["12345678"], [[4, 2]], [[[2, 1], 9, False]]],
     ]
     assert KeyStore.unpack(WITH_AUTOPILOT.packed) == WITH_AUTOPILOT
     parts = [WITH_AUTOPILOT.packed[:end] for end in range(len(WITH_AUTOPILOT.packed))]
@@ -60,8 +60,8 @@ def test_a_part_of_it_is_refused_without_a_quote() -> None:
 @pytest.mark.parametrize(
     ("place", "value"),
     [
-        (0, 2), (1, -1), (2, "text"), (3, [None, KEY.secret, None]), (3, [b"short", None, None]), (4, b"bytes"),
-        (3, [KEY.secret, b"", None]), (5, [["web"]]), (6, [[b"", 1 << 40, 0, 1, False, b"", 0, 0]]), (7, [[1, 2]]),
+        (0, 2), (1, -1), (2, "text"), (3, [None, KEY._secret, None]), (3, [b"short", None, None]), (4, b"bytes"),
+        (3, [KEY._secret, b"", None]), (5, [["web"]]), (6, [[b"", 1 << 40, 0, 1, False, b"", 0, 0]]), (7, [[1, 2]]),
     ],
 )  # fmt: skip
 def test_a_wrong_field_is_refused(place: int, value: object) -> None:
@@ -75,6 +75,6 @@ def test_repr_shows_no_secret() -> None:
     assert FULL.packed  # it is cached in the object
     shown = f"{FULL!r} {FULL} {STORED!r} {WITH_AUTOPILOT!r}"
     for key in KEY, OTHER_KEY:
-        for form in key.secret.decode()[:10], key.secret.hex(), key.text().strip():
+        for form in key._secret.decode()[:10], key._secret.hex(), key.text().strip():
             assert form not in shown
     assert PEM not in shown

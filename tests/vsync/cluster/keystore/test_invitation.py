@@ -95,7 +95,7 @@ def test_it_has_no_part_of_the_cluster_key_or_of_what_members_show() -> None:
     letters = WORD.removeprefix("vsync1").upper()
     data = base64.b32decode(letters + "=" * (-len(letters) % 8))
     assert ONE.secret in data
-    for secret in KEY.secret, member_secret(KEY), invitation_secret(KEY, b"5678"):
+    for secret in KEY._secret, member_secret(KEY), invitation_secret(KEY, b"5678"):
         assert not any(secret[at : at + 4] in data for at in range(len(secret) - 3))
 
 

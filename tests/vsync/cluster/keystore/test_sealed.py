@@ -29,7 +29,7 @@ def state(tmp_path):
 def test_what_is_written_comes_back_and_is_private(state):
     assert [read(state) for read in READERS.values()] == [WISHES, PLEDGE]
     assert {stat.S_IMODE(path.stat().st_mode) for path in state.iterdir()} == {0o600}
-    assert KEY.secret.decode()[:10] not in f"{WISHES!r} {PLEDGE!r}"
+    assert KEY._secret.decode()[:10] not in f"{WISHES!r} {PLEDGE!r}"
 
 
 @pytest.mark.parametrize("name", READERS)
@@ -45,8 +45,8 @@ def test_each_changed_byte_and_each_missing_end_is_refused(state, name):
 @pytest.mark.parametrize(
     ("name", "row"),
     [
-        ("seeds", ([], KEY.secret, 3, 0, False, "", [])),
-        ("seeds", (["a:7410"], KEY.secret, 1000, 0, False, "", [])),
+        ("seeds", ([], KEY._secret, 3, 0, False, "", [])),
+        ("seeds", (["a:7410"], KEY._secret, 1000, 0, False, "", [])),
         ("pledge", (b"3", FOUNDING.row, False)),
     ],
 )

@@ -57,7 +57,7 @@ def test_three_nodes_found_a_cluster_and_a_fourth_joins_and_leaves(tmp_path, mon
                 until(lambda: votes(c) == dict.fromkeys("abcd", 1), "the fourth vote")
             until(lambda: votes(a) == dict.fromkeys("abc", 1), "the removal")
             shown = repr([(node, vars(node), vars(node._seeded), node.status()) for node in nodes]) + caplog.text
-            derived = a._seeded._wishes.secret.secret
+            derived = a._seeded._wishes.secret._secret
             assert not [form for form in (SECRET, derived.hex(), repr(derived)) if form in shown]
         finally:
             list(pool.map(vsync.Node.stop, nodes))

@@ -180,7 +180,7 @@ def test_a_slow_dictionary_catches_up_without_being_dropped_by_the_child_process
                 writer.set("large", bytes(100_000), timeout=PATIENCE_S)
             writer.set("k", "new", timeout=PATIENCE_S)
             assert await shared.get("k", timeout=PATIENCE_S) == "new"
-            assert not first.has_lost_session()
+            assert not first._has_lost_session()
 
     node = vsync.Node(config=config, state_dir=tmp_path, process=True)
     with node, vsync.ReplicatedDict(node, "d") as writer:

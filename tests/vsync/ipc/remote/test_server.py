@@ -31,7 +31,7 @@ class Connected:
         self.handled, self.answers, self._decoder, self._now = [], [], Decoder(), boot_us()
         remote = {"keys": str(key_list), "listen": f"127.0.0.1:{free_ports(1)[0]}", "timeout_ms": 600_000}
         config = SimpleNamespace(
-            sections={"remote": remote}, timing=Timing(), quorum=Mock(excludes=True), uid=0, settings=None
+            sections={"remote": remote}, timing=Timing(), quorum=Mock(excludes=True), uid=0, _settings=None
         )
         self.server = RemoteServer(
             folder / "d.sock", folder, Mock(config=config, new_session=lambda: 1, session_request=self._request)

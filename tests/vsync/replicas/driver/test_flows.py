@@ -114,11 +114,11 @@ def test_a_copy_that_has_lost_an_event_to_a_signal_handler_is_not_current(node, 
         loop.run_until_complete(shared.open())
         loop.run_until_complete(shared.copy(timeout=WAIT))
         group = shared._replica._calls.group
-        monkeypatch.setattr(group, "on_state_push", lambda *_: sys.exit())
+        monkeypatch.setattr(group, "_on_state_push", lambda *_: sys.exit())
         stayer["k"] = "new"
         with pytest.raises(SystemExit):
             loop.run_forever()
-        monkeypatch.setattr(group, "on_state_push", Membership.on_state_push.__get__(group))
+        monkeypatch.setattr(group, "_on_state_push", Membership._on_state_push.__get__(group))
         assert not shared.current
         assert loop.run_until_complete(shared.get("k", timeout=WAIT)) == "new"
     finally:

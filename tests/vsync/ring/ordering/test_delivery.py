@@ -24,7 +24,7 @@ class Pair:
             self.drain(n)
 
     def engine(self, node: int) -> Engine:
-        config = ClusterConfig("steps", node, PEERS, send_queue=100_000, messages_per_visit=60_000)
+        config = ClusterConfig("steps", node, PEERS, send_queue=100_000, _messages_per_visit=60_000)
         return Engine(config, 1, lambda *case: b"", lambda _: (1, {}, 0, NO_RING))
 
     def drain(self, node: int) -> None:

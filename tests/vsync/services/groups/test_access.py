@@ -97,7 +97,7 @@ def test_a_watch_ends_when_its_group_is_closed():
     call(one, ANN, "join_owned", permissions=0o600)
     watch = GroupWatch("g", lambda: None)
     for _, kind, data in two.pushes:
-        watch.on_push(kind, data)
+        watch._on_push(kind, data)
     assert next(watch).members == ()
     with pytest.raises(RequestFailed, match="user 1002 may not watch the group 'g': it has owner 1000:100"):
         next(watch)
@@ -115,7 +115,7 @@ def test_a_stranger_who_joined_in_another_part_leaves_at_the_merge():
     assert "secret" not in repr(two.pushes)
     group = Group(None, "g", None)
     for _, kind, data in two.pushes:
-        group.on_push(kind, data)
+        group._on_push(kind, data)
     with pytest.raises(RequestFailed, match="may not be a member"):
         list(group)
     assert group.view.members == ()

@@ -154,7 +154,7 @@ def test_changes_give_the_views_that_other_clients_get_whole():
     changes = [None]
     for data in (data for session, _, data in two.pushes if session == 2):
         changes.append(ViewChange(data, changes[-1]))
-    whole = [View.from_dict(data) for session, _, data in two.pushes if session == 1]
+    whole = [View._from_dict(data) for session, _, data in two.pushes if session == 1]
     assert [change.view() for change in changes[1::2]] == whole[::2]  # also if the reader misses some
 
 

@@ -25,7 +25,7 @@ def bus():
 
 def events(port, session):
     kinds = {"view": View, "message": Message}
-    return [kinds[kind].from_dict(data) for to, kind, data in port.pushes if to == session and kind in kinds]
+    return [kinds[kind]._from_dict(data) for to, kind, data in port.pushes if to == session and kind in kinds]
 
 
 @fails_with(reverted(Table._push_view, "group.lost and", "False and"))

@@ -31,7 +31,7 @@ async def happen(event, channel, held):
     if event == "release":
         await held.release()
     else:
-        channel.push(event, h=held.serial, reason="broken", mode=Mode.EX.value)
+        channel.push(event, h=held._serial, reason="broken", mode=Mode.EX.value)
 
 
 @pytest.mark.parametrize("event", ["release", "lost", "blocking"])
@@ -54,7 +54,7 @@ def test_callbacks_of_threads_cost_linear_work(work, channel, locks):
     told = threading.Semaphore(0)
     handles = [locks.acquire(f"r{number}", on_lost=lambda: told.release()) for number in range(LOCKS)]
     for held in handles:
-        channel.push("lost", h=held.serial, reason="broken")
+        channel.push("lost", h=held._serial, reason="broken")
         assert told.acquire(timeout=60)
     assert len(work) <= MOST
 
@@ -97,8 +97,8 @@ async def test_hold_limits_that_expire_one_after_the_other_cost_linear_work(work
             channel.now += 1000
             handles.append(await locks.acquire(f"r{number}", max_hold=1, on_lost=lambda held, _: told.append(held)))
         for count, held in enumerate(handles, 1):
-            channel.now = held.hold_until()
-            locks.session.watch._wake()  # as its timer would
+            channel.now = held._hold_until()
+            locks._latest_session.watch._wake()  # as its timer would
             await turns()
             assert told == handles[:count]
         assert len(work) <= MOST
@@ -111,14 +111,14 @@ async def test_the_first_push_after_an_eviction_tells_the_holders_of_all_locks()
         first, _ = [await locks.acquire(name, on_lost=lambda _, why: told.append(why)) for name in "ab"]
         await turns()
         channel.page = (2, channel.page[1])
-        channel.push("lost", h=first.serial, reason="evicted")
+        channel.push("lost", h=first._serial, reason="evicted")
         await soon(lambda: told == ["evicted"] * 2)
 
 
 def test_a_lease_is_still_watched_after_a_signal_handler_has_ended_a_look(monkeypatch):
     async def hold():
         channel = LoopFake()
-        locks = dlm.AsyncClient.over(channel, clock_us=lambda: channel.now)
+        locks = dlm.AsyncClient._over(channel, clock_us=lambda: channel.now)
         await locks.acquire("r", on_lost=lambda _, why: told.append(why))
         await turns()
         return channel, locks
@@ -128,7 +128,7 @@ def test_a_lease_is_still_watched_after_a_signal_handler_has_ended_a_look(monkey
         channel, locks = runner.run(hold())
         with monkeypatch.context() as patch, pytest.raises(SystemExit):
             patch.setattr(Record, "loss_now", lambda _: sys.exit())
-            locks.connection.notice()
+            locks._connection.notice()
             runner.get_loop().run_forever()
         channel.now = channel.page[1]
         runner.run(soon(lambda: told == ["lease"]))
@@ -139,11 +139,11 @@ def test_an_on_lost_that_exits_is_not_called_again_during_the_cleanup():
     async def lose():
         async with opened() as (channel, locks):
             held = await locks.acquire("r", on_lost=lambda: told.append(None) or sys.exit())
-            channel.push("lost", h=held.serial, reason="broken")
+            channel.push("lost", h=held._serial, reason="broken")
             try:
                 await asyncio.Event().wait()
             finally:
-                locks.connection.notice()
+                locks._connection.notice()
                 await turns()
 
     told = []

@@ -26,7 +26,7 @@ class Crowd:
         self.program, self.node = self.stage.program(1, remote), self.stage.cluster[1]
         self.client = self.program.client
         self.own = self.stage.call(self.program, lambda: self.client.acquire("own", cache=False))
-        self.sent, channel = [], self.client.session.channel
+        self.sent, channel = [], self.client._latest_session.channel
         transmit = channel._transmit
         channel._transmit = lambda rid, *frame: (self.sent.append(frame[1:]), transmit(rid, *frame))
 
@@ -92,7 +92,7 @@ def test_a_short_timeout_counts_from_the_moment_of_sending():
 def test_a_cancellation_removes_an_unsent_request():
     crowd, cancellation = Crowd(), Cancellation()
     calls = crowd.fill_window()
-    driver = crowd.client.session.driver
+    driver = crowd.client._latest_session.driver
     cancelled = crowd.begin(lambda: cancellation.run(driver, lambda: crowd.client.acquire("cancelled")))
     cancellation.set()
     crowd.stage.until(cancelled.ended)
@@ -122,7 +122,7 @@ def test_a_release_does_not_wait_for_unsent_requests():
 def test_a_try_that_was_never_sent_does_not_report_the_name_as_taken(attempt):
     crowd = Crowd(nodes=1)
     crowd.fill_window()
-    crowd.client.connection.patience = 0
+    crowd.client._connection.patience = 0
     call = crowd.begin(lambda: attempt(crowd.client))
     crowd.stage.until(call.ended)
     assert type(call.result) is dlm.NotConnected
@@ -150,7 +150,7 @@ def test_requests_that_would_be_late_yield_to_others_and_cost_the_node_nothing()
     crowd = Crowd(nodes=1)
     calls = crowd.fill_window()
     late = crowd.acquire("late", timeout=1)
-    crowd.client.session.window._delays = 1.0, 1.0
+    crowd.client._latest_session.window._delays = 1.0, 1.0
     crowd.stage.cluster.advance(0.7)
     crowd.finish([*calls, late, *(crowd.acquire(f"r{number}", timeout=1) for number in range(CROWD))])
     assert late.result.reason == "no_daemon"
@@ -188,9 +188,9 @@ def test_closing_a_lockspace_cancels_its_unsent_requests():
 def test_an_unlock_that_overtakes_its_request_is_repeated():
     """A thread can give up after its request has left the window, and before the write."""
     crowd = Crowd()
-    calls, channel = crowd.fill_window(), crowd.client.session.channel
+    calls, channel = crowd.fill_window(), crowd.client._latest_session.channel
     crowd.acquire("r")
-    (record,) = (each for each in crowd.client.session.records() if each.name == b"r")
+    (record,) = (each for each in crowd.client._latest_session.records() if each.name == b"r")
     request_all = channel.request_all
     channel.request_all = lambda *batch: (record.unlock(False), request_all(*batch))
     crowd.finish(calls)
@@ -241,7 +241,7 @@ def test_a_crowd_gets_the_same_error_as_a_single_call_when_the_quorum_is_lost(ti
     errors = []
     for size in (1, CROWD):
         crowd = Crowd()
-        crowd.client.connection.patience = 0
+        crowd.client._connection.patience = 0
         crowd.stage.cluster.partition({1}, {2, 3})
         calls = crowd.finish([crowd.acquire(f"r{number}", timeout=timeout) for number in range(size)])
         errors.append({(type(error), getattr(error, "reason", "") == "no_daemon") for error in calls})
@@ -251,8 +251,8 @@ def test_a_crowd_gets_the_same_error_as_a_single_call_when_the_quorum_is_lost(ti
 def test_a_remote_try_leaves_a_paused_node():
     crowd = Crowd(remote=True)
     crowd.stage.call(crowd.program, crowd.own.release)
-    crowd.client.connection.patience, crowd.program.goes_to = 0, 2
-    crowd.client.session.channel.pace.step = lambda now: Step.STAY  # as with a long ``timeout_ms``
+    crowd.client._connection.patience, crowd.program.goes_to = 0, 2
+    crowd.client._latest_session.channel.pace.step = lambda now: Step.STAY  # as with a long ``timeout_ms``
     crowd.node.pause()
     assert crowd.stage.result(crowd.acquire("free", timeout=0)).valid
 
@@ -261,7 +261,7 @@ def test_a_remote_try_stays_at_a_busy_node():
     """A move would withdraw all other requests of its session."""
     crowd = Crowd(remote=True)
     crowd.stage.call(crowd.program, crowd.own.release)
-    session, crowd.client.connection.patience, crowd.program.goes_to = crowd.client.session, 0, 2
+    session, crowd.client._connection.patience, crowd.program.goes_to = crowd.client._latest_session, 0, 2
     crowd.node.request = lambda *request: None  # it only renews the lease
     assert type(crowd.stage.result(crowd.acquire("free", timeout=0))) is dlm.NotConnected
     assert not session.closed
@@ -269,7 +269,7 @@ def test_a_remote_try_stays_at_a_busy_node():
 
 def queue_up(crowd, *flows):
     """Let requests wait in a window with room for three locks. Return the calls, and the chores that are due."""
-    own, driver, chores = crowd.client.session.window, crowd.client.session.driver, []
+    own, driver, chores = crowd.client._latest_session.window, crowd.client._latest_session.driver, []
     later, driver.later = driver.later, chores.append
     own.room, own.unsent[0] = 0, None
     calls = [crowd.begin(flow) for flow in flows[:-1]]
@@ -306,14 +306,14 @@ def test_an_exception_at_any_step_loses_no_request(stride):
 
 def test_the_repetition_of_a_refused_request_leaves_no_lock_behind():
     crowd = Crowd(nodes=1)
-    client, channel = crowd.client, crowd.client.session.channel
+    client, channel = crowd.client, crowd.client._latest_session.channel
     (call,), chores = queue_up(crowd, lambda: client.try_lock("own"))
     request_all = channel.request_all
     channel.request_all = lambda *batch: (request_all(*batch), strike())
     with pytest.raises(Strike):
         chores[0]()
     channel.request_all = request_all
-    crowd.own.abandon()  # so the node grants the repetition
+    crowd.own._abandon()  # so the node grants the repetition
     chores[1]()
     assert crowd.finish([call]) == [None]
     assert crowd.count("lock") == 2
@@ -322,7 +322,7 @@ def test_the_repetition_of_a_refused_request_leaves_no_lock_behind():
 
 def test_a_repeated_request_takes_one_permit_and_counts_as_one_party():
     crowd = Crowd(nodes=1)
-    client, channel = crowd.client, crowd.client.session.channel
+    client, channel = crowd.client, crowd.client._latest_session.channel
     semaphore, barrier = client.semaphore("s", 2), client.barrier("b", 2)
     (permit, party), chores = queue_up(crowd, semaphore.acquire, barrier.wait)
     request_all = channel.request_all

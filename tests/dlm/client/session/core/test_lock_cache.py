@@ -69,7 +69,7 @@ def test_by_default_a_repeated_request_leaves_it_to_the_node(channel: Any, locks
 @pytest.mark.parametrize("cache", [None, True])
 def test_without_shared_memory_nothing_is_cached(channel: Any, cache: bool | None) -> None:
     channel.shared = None
-    with dlm.Client.over(channel, clock_us=lambda: channel.now) as locks:
+    with dlm.Client._over(channel, clock_us=lambda: channel.now) as locks:
         for _ in range(3):
             locks.acquire("x", cache=cache).release()
     assert channel.verbs() == ["lock", "unlock"] * 3
@@ -79,14 +79,14 @@ def test_without_shared_memory_nothing_is_cached(channel: Any, cache: bool | Non
 def test_an_idle_lock_is_taken_back_without_the_client(channel: Any, locks: dlm.Client) -> None:
     held = locks.acquire("x", cache=True)
     held.release()
-    assert idle_page.take_back(channel.shared, held.serial)
-    assert locks.acquire("x", cache=True).serial != held.serial
+    assert idle_page.take_back(channel.shared, held._serial)
+    assert locks.acquire("x", cache=True)._serial != held._serial
     assert channel.verbs() == ["lock", "lock"]
 
 
 def test_a_lock_that_the_node_finds_in_use_is_given_back_at_its_release(channel: Any, locks: dlm.Client) -> None:
     held = twice(locks)
-    assert not idle_page.take_back(channel.shared, held.serial)
+    assert not idle_page.take_back(channel.shared, held._serial)
     assert held.valid
     held.release()
     assert channel.verbs() == ["lock", "unlock"]
@@ -95,7 +95,7 @@ def test_a_lock_that_the_node_finds_in_use_is_given_back_at_its_release(channel:
 def test_the_holder_is_told_as_ever(channel: Any, locks: dlm.Client) -> None:
     told: list[tuple[dlm.Held, Mode]] = []
     held = twice(locks, on_blocking=lambda held, mode: told.append((held, mode)))
-    channel.push("blocking", h=held.serial, mode=5)
+    channel.push("blocking", h=held._serial, mode=5)
     until(lambda: told, "the callback")
     assert told == [(held, Mode.EX)]
 
@@ -131,22 +131,22 @@ def test_a_lock_that_is_lost_while_it_is_idle_just_goes(channel: Any, locks: dlm
     told: list[str] = []
     held = locks.acquire("x", cache=True, on_lost=lambda held, reason: told.append(reason))
     held.release()
-    channel.push("lost", h=held.serial, reason="evicted")
+    channel.push("lost", h=held._serial, reason="evicted")
     again = locks.acquire("x", cache=True)
-    assert again.serial != held.serial
-    assert held.lost_reason is None
+    assert again._serial != held._serial
+    assert held._lost_reason is None
     assert not told
 
 
 def test_a_lock_that_is_lost_in_use_is_told_and_not_kept(channel: Any, locks: dlm.Client) -> None:
     told = threading.Event()
     held = twice(locks, on_lost=lambda held, reason: told.set())
-    channel.push("lost", h=held.serial, reason="evicted")
+    channel.push("lost", h=held._serial, reason="evicted")
     assert told.wait(20)
     with pytest.raises(dlm.LockLost):
         held.release()
     assert channel.verbs()[-1] == "unlock"
-    assert all(entry.dropped for entry in locks.session.cache._slots.values())
+    assert all(entry.dropped for entry in locks._latest_session.cache._slots.values())
 
 
 @pytest.mark.parametrize("page", [(1, 0), (2, 1 << 60)])
@@ -164,7 +164,7 @@ def test_nothing_is_taken_when_the_lease_is_over_or_the_life_has_ended(
         return plain(args)
 
     channel.script["lock"] = grant
-    assert locks.acquire("x", cache=True).serial != held.serial
+    assert locks.acquire("x", cache=True)._serial != held._serial
     assert channel.verbs() == ["lock", "unlock", "lock"]
 
 
@@ -183,7 +183,7 @@ def test_a_lock_belongs_to_its_thread_and_a_transaction_keeps_none(
     held = locks.acquire("x", cache=True)
     held.release()
     other = in_thread(lambda: locks.acquire("x", cache=True)).outcome()
-    assert other.serial != held.serial
+    assert other._serial != held._serial
     other.release()
     with locks.transaction():
         mine = locks.acquire("x", cache=True)
@@ -196,7 +196,7 @@ def test_a_handle_may_be_released_by_another_thread(channel: Any, locks: dlm.Cli
     held = locks.acquire("x", cache=True)
     in_thread(held.release).outcome()
     with locks.acquire("x", cache=True) as again:
-        assert again.serial == held.serial
+        assert again._serial == held._serial
     assert channel.verbs() == ["lock"]
 
 
@@ -218,7 +218,7 @@ def test_a_slow_release_beside_a_second_one_leaves_no_later_lock_stuck(
 ) -> None:
     """The first thread stops before it writes to the idle page, until another lock is due for the same slot."""
     held = locks.acquire("x", cache=True)
-    later = held.serial + idle_page.SLOTS
+    later = held._serial + idle_page.SLOTS
 
     def meanwhile() -> None:
         with pytest.raises(dlm.NotHeld):
@@ -245,7 +245,7 @@ def test_closing_leaves_what_is_idle_to_the_node(channel: Any, locks: dlm.Client
     held.release()
     locks.close()
     assert [idle_page.is_idle(channel.shared, h) for h in (1, 2, 3, 4)] == [True, True, True, False]
-    assert used.lost_reason == "session_closed"
+    assert used._lost_reason == "session_closed"
     with pytest.raises(dlm.NotConnected):
         locks.acquire("x", cache=True)
 
@@ -269,7 +269,7 @@ def test_a_lockspace_that_is_closed_keeps_nothing(channel: Any, locks: dlm.Clien
     assert channel.verbs() == ["space_close"]
     with pytest.raises(dlm.LockLost):
         used.release()
-    assert [key[0] for key, entry in locks.session.cache.idle.items() if not entry.ending] == ["default"]
+    assert [key[0] for key, entry in locks._latest_session.cache.idle.items() if not entry.ending] == ["default"]
 
 
 def test_a_child_of_the_process_has_nothing_of_it(locks: dlm.Client) -> None:
@@ -302,7 +302,7 @@ def test_a_request_that_fails_leaves_nothing(channel: Any, locks: dlm.Client, re
     assert locks.try_lock("x") is None
     with pytest.raises(dlm.LockTimeout):
         locks.acquire("x", timeout=0, cache=True)
-    assert all(entry.dropped for entry in locks.session.cache._slots.values())
+    assert all(entry.dropped for entry in locks._latest_session.cache._slots.values())
 
 
 def test_an_interrupt_leaves_no_lock_behind(
@@ -315,12 +315,12 @@ def test_an_interrupt_leaves_no_lock_behind(
         raise KeyboardInterrupt
 
     with monkeypatch.context() as patch, pytest.raises(KeyboardInterrupt):
-        patch.setattr(locks.session, "register", interrupted)
+        patch.setattr(locks._latest_session, "register", interrupted)
         locks.acquire("x", cache=True)
     assert channel.verbs() == ["lock", "unlock"]
     again = locks.acquire("x", cache=True)
     with monkeypatch.context() as patch, pytest.raises(KeyboardInterrupt):
-        patch.setattr(locks.session.cache, "store", interrupted)
+        patch.setattr(locks._latest_session.cache, "store", interrupted)
         again.release()
     assert again.released
     assert channel.verbs() == ["lock", "unlock"] * 2
@@ -366,11 +366,11 @@ def test_threads_never_share_a_use(channel: Any, locks: dlm.Client, in_thread: A
             held = locks.acquire(name, cache=True)
             with guard:
                 fences.append(held.fence)
-                used[held.serial] = used.get(held.serial, 0) + 1
-                if used[held.serial] > 1 or held.serial in gone:
+                used[held._serial] = used.get(held._serial, 0) + 1
+                if used[held._serial] > 1 or held._serial in gone:
                     wrong.append("two uses of one lock, or one that is gone")
             with guard:
-                used[held.serial] -= 1
+                used[held._serial] -= 1
             held.release()
 
     def call_back() -> None:

@@ -22,7 +22,7 @@ from tests.timers import LiveCluster
 KEEPER = """
 import dlm, sys
 locks = dlm.connect(sys.argv[1])
-while not locks.session.cache.hits:
+while not locks._latest_session.cache.hits:
     with locks.lock(sys.argv[2], cache=eval(sys.argv[3])) as held:
         pass
 print(held.fence, flush=True)
@@ -64,7 +64,7 @@ def test_clients_of_two_daemons_take_turns(cluster: LiveCluster) -> None:
                 with locks.lock("turns", timeout=LONG_S, cache=True) as held:
                     storage.write(held.fence, b"")
         assert not storage.refused
-        assert at_a.session.cache.hits + at_b.session.cache.hits > 1000
+        assert at_a._latest_session.cache.hits + at_b._latest_session.cache.hits > 1000
 
 
 @pytest.mark.parametrize(("node", "cache"), [("a", None), ("b", None), ("b", True)])
@@ -93,7 +93,7 @@ def test_threads_cache_by_default_and_exclude_each_other(cluster: LiveCluster, m
 
     with dlm.connect(cluster["a"].url) as locks, ThreadPoolExecutor(3) as pool:
         list(pool.map(work, range(3)))
-        assert locks.session.cache.hits > 200
+        assert locks._latest_session.cache.hits > 200
     assert fences == sorted(set(fences))
 
 
@@ -109,7 +109,7 @@ def test_tasks_cache_by_default_and_a_blocked_event_loop_keeps_nothing(cluster: 
     async def main() -> None:
         async with dlm.AsyncClient(cluster["a"].url) as locks:
             await asyncio.gather(*(work(locks, f"task/{number}") for number in range(3)))
-            assert locks.session.cache.hits > 200
+            assert locks._latest_session.cache.hits > 200
 
     with dlm.connect(cluster["b"].url) as other:
         asyncio.run(main())

@@ -94,7 +94,7 @@ def test_readers_keep_their_locks_beside_each_other(three: Three, name: bytes) -
         kept(reader, name, Mode.PR)
     for reader in readers:
         kept(reader, name, Mode.PR)
-        assert reader.session.cache.hits == 1
+        assert reader._latest_session.cache.hits == 1
     writer = three.client("a").acquire(name, timeout=LONG_S)
     assert not any(cached(reader) for reader in readers)
     writer.release()
@@ -210,7 +210,7 @@ def outage(three: Three, mine: dlm.Client) -> None:
     """All nodes are apart until the lease of node c, whose client this is, has run out."""
     for number in (1, 2, 3):
         three.cut_off(number)
-    until(lambda: mine.session.lease()[1] < mine.session.clock_us(), "the end of the lease")
+    until(lambda: mine._latest_session.lease()[1] < mine._latest_session.clock_us(), "the end of the lease")
     until(lambda: not any(three.nodes[name].status()["view"]["primary"] for name in "abc"), "the end of the view")
 
 
@@ -232,7 +232,7 @@ def test_an_idle_lock_outlives_an_outage_that_nobody_used(monkeypatch: pytest.Mo
         ended(three)
         with mine.lock(name, timeout=LONG_S, cache=True) as held:
             assert held.fence == fence + 1
-        assert mine.session.cache.hits == 1
+        assert mine._latest_session.cache.hits == 1
 
 
 @pytest.mark.timing
@@ -246,7 +246,7 @@ def test_an_idle_lock_is_not_taken_when_its_lease_is_over() -> None:
         ended(three)
         with mine.lock(name, timeout=LONG_S, cache=True) as held:
             assert held.fence > fence + 1
-        assert mine.session.cache.hits == 0
+        assert mine._latest_session.cache.hits == 0
 
 
 def test_storage_that_checks_fences_sees_no_old_one(three: Three, name: bytes, in_thread: InThread) -> None:
@@ -276,4 +276,4 @@ def test_storage_that_checks_fences_sees_no_old_one(three: Three, name: bytes, i
     for worker in [in_thread(lambda n=n, c=c: work(n, c)) for n, c in enumerate(clients)]:
         worker.outcome()
     assert all(done)
-    assert clients[4].session.cache.hits > 0, "nobody else asks for its second name"
+    assert clients[4]._latest_session.cache.hits > 0, "nobody else asks for its second name"

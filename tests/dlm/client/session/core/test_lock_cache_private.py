@@ -25,7 +25,7 @@ def name() -> bytes:
 
 def hits(locks: dlm.Client) -> int:
     """How often it has taken a lock without a word to its node."""
-    return locks.session.cache.hits
+    return locks._latest_session.cache.hits
 
 
 def private(locks: dlm.Client, name: bytes) -> int:
@@ -151,6 +151,6 @@ def test_a_lock_in_use_is_lost_like_any_other(three: Three, name: bytes) -> None
     assert hits(locks) > 1
     locks.close()
     assert held.lost.is_set()
-    assert held.lost_reason == "session_closed"
+    assert held._lost_reason == "session_closed"
     with pytest.raises(dlm.LockLost):
         held.release()

@@ -63,7 +63,7 @@ def test_a_review_does_not_undo_a_use_that_overlaps_it(monkeypatch):
         return overlapped
 
     monkeypatch.setattr(states, "is_ignored", use_during(states.is_ignored))
-    holder.client.connection.keeper.verdicts.release_forgotten()
+    holder.client._connection.keeper.verdicts.release_forgotten()
     assert record.ignored_since > returned_at
 
 
@@ -72,15 +72,15 @@ def test_session_lost_names_no_lock_that_another_thread_has_just_released(monkey
     holder, held = stage.holder(keep=False)
     crash(stage)()
     stage.cluster.advance(LONG_S)
-    untold, calls = holder.client.connection.untold, []
+    untold, calls = holder.client._connection.untold, []
 
     def release_afterwards(*who):
         calls.append(found := untold(*who))
         if len(calls) == 2:
-            held.abandon()
+            held._abandon()
         return found
 
-    monkeypatch.setattr(holder.client.connection, "untold", release_afterwards)
+    monkeypatch.setattr(holder.client._connection, "untold", release_afterwards)
     assert stage.call(holder, lambda: holder.client.acquire("s")).valid
     assert calls[1] == [held._record]
 

@@ -160,11 +160,11 @@ def test_a_wedged_leader_does_not_lead_again_before_its_body_has_ended():
 def test_a_holder_cannot_delay_a_break_by_renewals():
     stage = KeepStage()
     holder, held, _ = limited(stage, keep=True)
-    holder.client.connection.confirms_breaks = False
+    holder.client._connection.confirms_breaks = False
     operator = stage.program(2)
     stage.begin(operator, lambda: operator.client.break_lock("r"))
-    stage.until(lambda: held.loss_now())
-    request = {"h": held.serial, "max_hold_us": FOREVER}
+    stage.until(lambda: held._loss_now())
+    request = {"h": held._serial, "max_hold_us": FOREVER}
     reply = held._session.request("renew", request)
     stage.until(reply.done)
     assert reply.error.code == "lost"
@@ -245,7 +245,7 @@ def test_a_keep_time_that_was_cut_to_the_rest_of_the_limit_grows_with_a_renewal(
     holder, held, _ = limited(stage)
     stage.cluster.advance(0.6 * LIMIT_S)
     operator = stage.program(1)
-    stage.call(operator, lambda: operator.client.attempt(lambda session: session.call("drain", {"on": True})))
+    stage.call(operator, lambda: operator.client._attempt(lambda session: session.call("drain", {"on": True})))
     stage.until(stage.kept)
     assert stage.kept()[0].kept.keep_ms < 0.5e3 * LIMIT_S
     works(stage, holder, held, LEASE_S)

@@ -61,7 +61,7 @@ def test_an_exiting_program_gives_up_the_keep_time_before_the_table_does():
     stage = KeepStage()
     holder, held = stage.holder(keep=None)
     stage.until(lambda: held.kept)
-    holder.client.connection.keeper.at_exit()
+    holder.client._connection.keeper.at_exit()
     holder.stop(FOREVER)
     stage.until(lambda: not stage.kept())
     holder.cut_off()
@@ -78,7 +78,7 @@ def ends_without_a_loss(stage, holder):
 def test_a_program_that_exits_before_it_has_read_the_reply_to_keep_steps_back():
     stage = KeepStage()
     holder, held = stage.holder(keep=None)
-    keeper = holder.client.connection.keeper
+    keeper = holder.client._connection.keeper
     stage.until(lambda: keeper.locks)
     holder.stop(FOREVER)
     stage.until(stage.kept)
@@ -90,7 +90,7 @@ def test_a_program_that_exits_before_it_has_read_the_reply_to_keep_steps_back():
 def test_a_program_that_exits_before_its_node_has_applied_keep_waits_and_steps_back():
     stage = KeepStage()
     holder, _ = stage.holder(keep=None)
-    keeper, let_go = holder.client.connection.keeper, stage.delay_messages(1)
+    keeper, let_go = holder.client._connection.keeper, stage.delay_messages(1)
     stage.until(lambda: stage.locks.lockers[1].replica.outbox)
     exiting = stage.begin(holder, lambda: keeper.step_back_for_exit(Deadline(None)))
     stage.cluster.advance(LEASE_S / 4)
@@ -121,7 +121,7 @@ def test_the_hook_sees_the_end_of_the_keep_time_before_the_table_does():
     holder, held = stage.holder(remote=False, keep=None)
     stage.stop(1)
     seen = []
-    holder.client.connection.keeper.after_look = lambda: seen.append((held.kept, len(stage.kept())))
+    holder.client._connection.keeper.after_look = lambda: seen.append((held.kept, len(stage.kept())))
     stage.start(1)
     stage.until(lambda: not stage.kept())
     assert (False, 1) in seen

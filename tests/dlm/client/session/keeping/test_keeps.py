@@ -100,7 +100,7 @@ def dropped_handle(stage, remote, keep):
 
     stage.call(program, take)
     gc.collect()
-    assert not program.client.session.handles()
+    assert not program.client._latest_session.handles()
     stage.cluster.advance(LEASE_S)
 
 
@@ -136,7 +136,7 @@ def test_the_keeper_does_a_bounded_amount_of_work_for_each_lock(monkeypatch):
 def test_an_interrupt_before_the_request_to_keep_wakes_a_second_thread_that_waits_for_it(monkeypatch):
     stage = KeepStage()
     holder, held = stage.holder(keep=None)
-    keeps, note = holder.client.connection.keeper.keeps, held._session.registered[held.serial]
+    keeps, note = holder.client._connection.keeper.keeps, held._session.registered[held._serial]
     awaited = []
 
     def switch_threads_then_interrupt(*_):

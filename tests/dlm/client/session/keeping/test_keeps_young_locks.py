@@ -21,7 +21,7 @@ STOPS = pytest.mark.parametrize("stopping", [(1,), (2, 3)], ids=["stop", "pause"
 def cross(stage, program, announce, in_flight=3):
     """Return new handles whose first requests for tickets reach node 1 only after ``announce()``."""
     handles = [stage.call(program, lambda name=name: program.client.acquire(name)) for name in "abcde"]
-    batches, channel = program.client.connection.keeper.keeps.batches, program.channel
+    batches, channel = program.client._connection.keeper.keeps.batches, program.channel
     batches.size, channel.cut = in_flight, True
     stage.until(lambda: len(batches.in_flight) == in_flight, 10)
     announce()
@@ -66,7 +66,7 @@ def test_the_library_is_not_ready_when_the_last_reply_refuses_a_ticket():
 def test_the_library_is_not_ready_when_another_thread_reads_the_refusals_during_a_poll(monkeypatch):
     stage, answered, unread, kept_when_ready = KeepStage(), Keeps._answered, [], []
     program = stage.program(1)
-    keeper = program.client.connection.keeper
+    keeper = program.client._connection.keeper
 
     def answer_later(keeps, kept, reply):
         if reply.error is None:

@@ -36,7 +36,7 @@ def test_a_lockspace_that_was_missing_for_an_earlier_lock_does_not_cost_a_later_
     stage.crash(1, 2, 3)
     stage.cluster.restart(1)
     # Without a quorum, the request to open the lockspace is unanswered until the lock has expired.
-    stage.until(lambda: not holder.client.connection.keeper.locks, 2 * KEEP_S)
+    stage.until(lambda: not holder.client._connection.keeper.locks, 2 * KEEP_S)
     assert isinstance(stage.call(holder, earlier.release), dlm.LockLost)
     stage.start(2, 3)
     client = stage.open(holder, "s")
@@ -206,7 +206,7 @@ def answer(stage, reply):
 
 def readers_with_one_secret(stage):
     secret, readers = os.urandom(16), [stage.holder(False, mode, False)[1] for mode in ("PR", "CR")]
-    keeps = (held._session.request("keep", {"h": held.serial, "secret": secret}) for held in readers)
+    keeps = (held._session.request("keep", {"h": held._serial, "secret": secret}) for held in readers)
     return secret, readers[0]._session, keeps
 
 

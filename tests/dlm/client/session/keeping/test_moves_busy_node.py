@@ -9,7 +9,7 @@ WAIT_S = 2 * LONGEST_PAUSE_S
 def test_the_keeper_does_not_retry_while_an_attempt_to_connect_is_in_flight():
     stage = KeepStage(keep_s=3 * WAIT_S)
     program, held = stage.holder()
-    connection, retries = program.client.connection, []
+    connection, retries = program.client._connection, []
     connect, dial_soon = connection.new_channel, connection.dial_soon
 
     async def slowly():

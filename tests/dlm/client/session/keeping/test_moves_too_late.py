@@ -32,9 +32,9 @@ def with_long_queue(stage):
 def in_grace_period(stage):
     """The table has moved the lock, but the reply waits for the grace period of a restart of all nodes."""
     (holder,) = stage.programs.running
-    (kept,) = holder.client.connection.keeper.locks.values()
+    (kept,) = holder.client._connection.keeper.locks.values()
     stage.stop_together(1, 2, 3)
-    stage.cluster.advance((kept.place.until - holder.client.connection.clock_us()) / 1e6 - LEASE_S * 3 / 4)
+    stage.cluster.advance((kept.place.until - holder.client._connection.clock_us()) / 1e6 - LEASE_S * 3 / 4)
     stage.start(1, 2, 3)
     return lambda: None
 

@@ -202,11 +202,11 @@ def test_a_program_does_little_while_it_waits_out_an_outage(monkeypatch, remote)
     stage.crash(1)
     stage.until(lambda: held.suspended and held._session.closed, LONG_S)
     stage.begin(program, held.wait_valid)
-    checks, check = [], LockHandle.still_suspended
-    monkeypatch.setattr(LockHandle, "still_suspended", lambda self: checks.append(None) or check(self))
-    dials = program.client.connection.failed_dials
+    checks, check = [], LockHandle._still_suspended
+    monkeypatch.setattr(LockHandle, "_still_suspended", lambda self: checks.append(None) or check(self))
+    dials = program.client._connection.failed_dials
     stage.cluster.advance(seconds := 4)
-    assert program.client.connection.failed_dials - dials <= 3 * seconds
+    assert program.client._connection.failed_dials - dials <= 3 * seconds
     assert len(checks) <= 20 * seconds
 
 
@@ -548,7 +548,7 @@ def test_a_handle_that_is_dropped_after_its_suspension_blocks_nobody(is_resumed)
 def test_a_leader_ends_its_term_at_the_suspension_and_leads_again_without_waiting_for_itself():
     stage = KeepStage(stable=True)
     program, terms = stage.program(1), []
-    program.client.connection.patience = math.inf
+    program.client._connection.patience = math.inf
 
     async def lead():
         election = program.client.election("e")
@@ -571,7 +571,7 @@ def test_a_leader_ends_its_term_at_the_suspension_and_leads_again_without_waitin
 def test_a_job_that_ends_during_a_fault_is_recorded(fault, ends):
     stage = KeepStage(stable=True)
     program, runs, is_done = stage.program(1), [], []
-    program.client.connection.patience = math.inf
+    program.client._connection.patience = math.inf
 
     async def job(held):
         runs.append(held.fence)
@@ -619,7 +619,7 @@ def test_a_counter_continues_after_a_suspension(fault):
 def test_an_addition_during_a_suspension_does_not_restart_the_counter(fault, keep):
     stage = KeepStage(stable=True)
     program, is_due = stage.program(1), []
-    program.client.connection.keep = keep
+    program.client._connection.keep = keep
 
     async def count():
         async with program.client.counter("c") as counter:

@@ -131,7 +131,7 @@ def test_the_next_use_of_a_cached_lock_inherits_no_doubt():
     stage.until(lambda: would_be_valid(first))
     task(first.release)
     second = task(lambda: use(program.client))
-    assert (second.serial, second._record.user > first._record.user) == (first.serial, True)
+    assert (second._serial, second._record.user > first._record.user) == (first._serial, True)
 
 
 def test_releasing_a_part_does_not_undo_what_the_program_has_seen_of_it():
@@ -143,7 +143,7 @@ def test_releasing_a_part_does_not_undo_what_the_program_has_seen_of_it():
 
 def test_the_block_of_a_barrier_that_has_stopped_raises():
     holder = Holder(in_block=True, lock=lambda client: client.barrier("r", 1))
-    holder.held, passage = holder.held.seat, holder.held
+    holder.held, passage = holder.held._seat, holder.held
     holder.go_through(blip, lambda _: passage.lost.is_set())
     assert isinstance(holder.leave(), dlm.LockLost)
 
@@ -256,7 +256,7 @@ def test_a_lock_is_not_forgotten_while_its_conversion_waits():
 def test_a_job_that_stops_at_a_suspension_is_not_recorded(fault, ends):
     stage = KeepStage(stable=True)
     program, runs = stage.program(1), []
-    program.client.connection.patience = math.inf
+    program.client._connection.patience = math.inf
 
     async def job(held):
         runs.append(held)
@@ -372,14 +372,14 @@ def test_a_valid_look_prevents_a_release_that_has_already_been_decided():
     holder = Holder()
     holder.go_through(crash)
     assert holder.held.valid
-    holder.client.connection.keeper.verdicts.give_up(holder.held._record, states.FORGOTTEN)
+    holder.client._connection.keeper.verdicts.give_up(holder.held._record, states.FORGOTTEN)
     assert holder.held.valid
     assert not holder.is_free()
 
 
 def test_a_valid_look_undoes_a_doubt_that_a_slow_thread_records_late():
     holder = Holder()
-    holder.client.connection.keeper.verdicts.saw_suspended(holder.held._record)
+    holder.client._connection.keeper.verdicts.saw_suspended(holder.held._record)
     assert holder.held.valid
     holder.stage.cluster.advance(2 * FORGOTTEN_S)
     assert holder.would_be_valid()
@@ -390,7 +390,7 @@ def test_a_closed_client_leaves_no_doubted_handle_in_the_process():
     holder.go_through(crash)
     key = id(holder.held._record)
     assert key in verdicts.UNATTENDED[b"r"]
-    holder.client.connection.keeper.end_all("session_closed")  # its event loop may never run again
+    holder.client._connection.keeper.end_all("session_closed")  # its event loop may never run again
     assert key not in verdicts.UNATTENDED.get(b"r", ())
 
 
@@ -412,7 +412,7 @@ def test_a_false_suspended_is_no_notice_of_a_loss():
     end = crash(holder.stage)
     takes_and_releases(holder.stage)
     end()
-    holder.stage.until(lambda: holder.held.lost_reason)
+    holder.stage.until(lambda: holder.held._lost_reason)
     assert holder.acquirer(lambda: holder.held.suspended) is False
     assert isinstance(holder.acquirer(lambda: holder.client.acquire("other")), dlm.SessionLost)
 
@@ -448,7 +448,7 @@ def test_a_dropped_handle_that_was_last_seen_valid_stays_held(caplog):
 def test_a_dropped_handle_of_a_lost_lock_is_not_said_to_stay_held(caplog):
     holder = Holder()
     holder.stage.call(rival := holder.stage.program(3), lambda: rival.client.break_lock("r"))
-    holder.stage.until(lambda: holder.held.lost_reason)
+    holder.stage.until(lambda: holder.held._lost_reason)
     drop(holder)
     assert "stays held" not in caplog.text
 
@@ -473,10 +473,10 @@ def test_no_other_request_through_another_client_gives_a_lock_up(who, monkeypatc
     client = holder.second_client()
     holder.other(lambda: client.acquire("connects"))
     if who == "another cluster":
-        for lineage, session in enumerate([holder.held._session, client.connection.session]):
+        for lineage, session in enumerate([holder.held._session, client._connection.session]):
             session.channel.welcome["lineage"] = str(lineage)
     if who == "a forked child":
-        monkeypatch.setattr(holder.client.connection.keeper.verdicts, "_pid", 0)
+        monkeypatch.setattr(holder.client._connection.keeper.verdicts, "_pid", 0)
     task = holder.other if who == "another task" else holder.acquirer
     task(lambda: client.acquire("r", "NL" if who == "a probe" else "EX", timeout=0))
     assert holder.held.valid
@@ -488,7 +488,7 @@ def test_a_multi_lock_that_was_seen_lost_blocks_nobody(next_step):
     end = crash(holder.stage)
     takes_and_releases(holder.stage, "r")
     end()
-    holder.stage.until(lambda: holder.held["r"].lost_reason and would_be_valid(holder.held["s"]))
+    holder.stage.until(lambda: holder.held["r"]._lost_reason and would_be_valid(holder.held["s"]))
     assert not holder.acquirer(lambda: holder.held.valid)
     if next_step == "request":
         assert holder.acquirer(lambda: holder.client.all("r", "s").acquire(timeout=FORGOTTEN_S / 2)).valid
@@ -503,7 +503,7 @@ def test_a_multi_lock_that_was_seen_lost_blocks_nobody(next_step):
 def test_a_multi_lock_with_a_lost_part_is_not_suspended():
     holder = Holder("all")
     holder.stage.call(rival := holder.stage.program(3), lambda: rival.client.break_lock("s"))
-    holder.stage.until(lambda: holder.held["s"].lost_reason)
+    holder.stage.until(lambda: holder.held["s"]._lost_reason)
     blip(holder.stage)
     assert holder.held["r"].suspended
     assert (holder.held.suspended, holder.held.lost.reason) == (False, "broken")

@@ -59,7 +59,7 @@ def test_a_review_that_overlaps_the_entry_of_an_inner_block_gives_nothing_up():
     holder, inner = Holder("reentrant"), contextlib.AsyncExitStack()
     holder.go_through(blip, task=holder.other)
     holder.acquirer(lambda: inner.enter_async_context(holder.lock))
-    holder.other(lambda: holder.client.connection.keeper.verdicts.give_up(holder.held._record, states.FORGOTTEN))
+    holder.other(lambda: holder.client._connection.keeper.verdicts.give_up(holder.held._record, states.FORGOTTEN))
     assert holder.would_be_valid()
 
 
@@ -163,5 +163,5 @@ def test_a_refused_re_entry_is_no_notice_of_a_loss_that_follows_a_successful_one
     end = crash(holder.stage)
     takes_and_releases(holder.stage)
     end()
-    holder.stage.until(lambda: holder.held.lost_reason)
+    holder.stage.until(lambda: holder.held._lost_reason)
     assert isinstance(holder.acquirer(lambda: holder.client.acquire("other")), dlm.SessionLost)

@@ -123,7 +123,7 @@ def test_two_tasks_that_read_each_reenter_their_own_hold(client, name):
     assert first is not second
     assert first.released
     assert second.released
-    assert not client.connection.driver().owner().holds
+    assert not client._connection.driver().owner().holds
 
 
 def test_code_outside_the_loop_does_not_reenter_the_lock_of_a_suspended_task(client, name):

@@ -113,7 +113,7 @@ def test_an_owner_lasts_until_another_thread_has_sent_its_release(client, name, 
     held._record.begin_release(False)  # the releasing thread is preempted here
     with pytest.raises(dlm.LockTimeout):
         one.job(use, client.lock(name, timeout=BRIEF_S))
-    held.abandon()
+    held._abandon()
 
 
 def in_copy(function, *args):
@@ -295,7 +295,7 @@ def test_successive_jobs_share_the_cached_locks_of_their_thread(client, name, on
     for _ in range(3):
         one.job(use, client.lock(name, cache=True))
         one.job(use, client.all(f"{name}/x", f"{name}/y"))
-    assert client.session.cache.hits > 0
+    assert client._latest_session.cache.hits > 0
 
 
 def test_an_owner_that_is_never_idle_does_not_grow(locks, one):
@@ -305,7 +305,7 @@ def test_an_owner_that_is_never_idle_does_not_grow(locks, one):
             held, previous = locks.acquire(str(number)), held
             previous.release()
         held.release()
-        return len(locks.connection.driver().owner()._locks)
+        return len(locks._connection.driver().owner()._locks)
 
     assert one.plain(hand_over_hand) < 30
 

@@ -54,7 +54,7 @@ def test_an_event_loop_can_wait_for_a_long_queue_before_it_closes(site):
 
 
 def test_a_thread_waits_instead_of_queueing_more_than_its_exit_could_send(site, monkeypatch):
-    channel, on_reply = site.connect(site.url("a")).session.channel, Mock()
+    channel, on_reply = site.connect(site.url("a"))._latest_session.channel, Mock()
     waits, wait = threading.Event(), tunnel.wait_until
     monkeypatch.setattr(tunnel, "wait_until", lambda *args: waits.set() or wait(*args))
     with ThreadPoolExecutor(1) as pool, congested(channel):

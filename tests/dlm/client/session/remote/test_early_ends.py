@@ -54,7 +54,7 @@ def forced_release(site, relay, name):
 
 
 def drain_and_purge(site, relay, name):
-    channel = site.local("a").session.channel
+    channel = site.local("a")._latest_session.channel
     assert channel.call("dlm", "purge", {"pid": 0}) == {"purged": 0}
     site.stack.callback(channel.call, "dlm", "drain", {"on": False})
     channel.call("dlm", "drain", {"on": True})

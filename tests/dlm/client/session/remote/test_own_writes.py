@@ -46,7 +46,7 @@ def test_a_release_of_an_event_loop_leaves_without_the_tunnel(site, monkeypatch)
 
 
 def test_callers_leave_the_connection_to_a_starved_tunnel_until_it_recovers(site):
-    channel, own_writes = site.connect(site.url("a")).session.channel, []
+    channel, own_writes = site.connect(site.url("a"))._latest_session.channel, []
     own, interval = channel._tunnel, channel.pace.interval
 
     def slowly(now):
@@ -64,7 +64,7 @@ def test_callers_leave_the_connection_to_a_starved_tunnel_until_it_recovers(site
 
 @fails_with(reverted(RemoteChannel._take_replies, "if would_overtake or", "if"))
 def test_a_reply_does_not_overtake_a_frame_that_the_reader_is_handling(site):
-    channel = site.connect(site.url("a")).session.channel
+    channel = site.connect(site.url("a"))._latest_session.channel
     is_handling, may_continue, reply = threading.Event(), threading.Event(), Reply()
     channel.request(*ROUND_TRIP, lambda *_: is_handling.set() or may_continue.wait(), quick=False)
     try:
@@ -79,7 +79,7 @@ def test_a_reply_does_not_overtake_a_frame_that_the_reader_is_handling(site):
 
 
 def test_an_interrupted_caller_does_not_shorten_the_lease_with_an_old_request(site):
-    channel = site.connect(site.url("a")).session.channel
+    channel = site.connect(site.url("a"))._latest_session.channel
     pace, far, answers = channel.pace, channel._tunnel._far, []
 
     def interrupted(data, *is_current):
@@ -104,7 +104,7 @@ def test_an_interrupted_caller_does_not_shorten_the_lease_with_an_old_request(si
 @pytest.mark.timeout(120, method="thread")
 def test_a_handler_that_interrupts_a_write_for_three_leases_costs_no_lock(site):
     locks = site.connect(site.url("a"), keep=False)
-    held, channel, verdicts = locks.acquire("long handler"), locks.session.channel, []
+    held, channel, verdicts = locks.acquire("long handler"), locks._latest_session.channel, []
 
     def handler(_, frame):
         if frame.f_code is SharedTls._write.__code__:
@@ -164,7 +164,7 @@ CALLS = {
     "release": lambda locks, held: held.release(wait=True),
     "kept lock": lambda locks, held: locks.acquire("kept", keep=True).release(wait=True),
     "inspection": lambda locks, held: locks.show(held.name),
-    "channel": lambda locks, held: locks.session.channel.call(*ROUND_TRIP),
+    "channel": lambda locks, held: locks._latest_session.channel.call(*ROUND_TRIP),
 }
 
 
@@ -190,7 +190,7 @@ def in_the_tunnel(channel, action):
 @pytest.mark.parametrize("call", CALLS)
 def test_the_reply_to_any_call_crosses_only_the_tunnel(site, call):
     locks, threads = site.connect(site.url("a"), keep=False), set()
-    channel = locks.session.channel
+    channel = locks._latest_session.channel
     resolve = channel._resolve
     channel._resolve = lambda *reply: threads.add(threading.current_thread()) or resolve(*reply)
 
@@ -204,7 +204,7 @@ def test_the_reply_to_any_call_crosses_only_the_tunnel(site, call):
 
 
 def test_a_handler_of_the_reader_reads_the_replies_to_its_own_calls(site):
-    channel, threads, done = site.connect(site.url("a")).session.channel, set(), threading.Event()
+    channel, threads, done = site.connect(site.url("a"))._latest_session.channel, set(), threading.Event()
     resolve = channel._resolve
     channel._resolve = lambda *reply: threads.add(threading.current_thread()) or resolve(*reply)
 
@@ -220,7 +220,7 @@ def test_a_handler_of_the_reader_reads_the_replies_to_its_own_calls(site):
 
 
 def test_a_quick_handler_sends_many_requests_without_waiting_for_its_own_thread(site):
-    channel, futures = site.connect(site.url("a")).session.channel, []
+    channel, futures = site.connect(site.url("a"))._latest_session.channel, []
 
     def send_many():
         channel._tunnel._starved_until = boot_us() + 10**6  # each frame is queued
@@ -235,7 +235,7 @@ def test_a_quick_handler_sends_many_requests_without_waiting_for_its_own_thread(
 def test_a_quick_handler_that_ends_the_session_frees_its_locks(site, monkeypatch, fails):
     locks, reported = site.connect(site.url("a"), keep=False), []
     monkeypatch.setattr(threading, "excepthook", lambda args: reported.append(args.exc_type))
-    held, channel = locks.acquire("ended"), locks.session.channel
+    held, channel = locks.acquire("ended"), locks._latest_session.channel
     in_the_tunnel(channel, (lambda: 1 / 0) if fails else channel.close)
     site.local("b").acquire("ended", timeout=LONG_S).release()
     assert not held.valid

@@ -74,10 +74,10 @@ def test_a_revocation_is_not_confirmed_while_the_command_runs(site):
     run, _ = started(site, site.url("a", key=key), "--kill-after", "30", "revoked")
     heir = site.local("b")
     site.stack.enter_context(heir.lock("warm", timeout=30))
-    revoked = heir.session.clock_us()
+    revoked = heir._latest_session.clock_us()
     revoke_key(site.key_list, "job")
     with heir.lock("revoked", timeout=30):
-        assert heir.session.clock_us() - revoked > 600_000  # of a lease of 2 s; load only makes it longer
+        assert heir._latest_session.clock_us() - revoked > 600_000  # of a lease of 2 s; load only makes it longer
     run.stdin.close()
     assert run.wait(30) == 76
 

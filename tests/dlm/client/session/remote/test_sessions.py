@@ -28,8 +28,8 @@ def test_a_lock_excludes_and_a_close_frees_it_without_a_wait(site):
     held = remote.acquire("x", timeout=30)
     assert local.try_lock("x") is None
     assert "test@127.0.0.1/job" in repr(local.show("x"))
-    first = remote.session.lease()[1]
-    until(lambda: remote.session.lease()[1] > first + 300_000)
+    first = remote._latest_session.lease()[1]
+    until(lambda: remote._latest_session.lease()[1] > first + 300_000)
     remote.close()
     assert not held.valid
     assert not until(lambda: not (status := site.status())["sessions"] and status)["ending"]
@@ -42,7 +42,7 @@ def test_the_own_process_id_purges_no_orphans_of_the_nodes_host(site):
 
 
 def test_a_remote_session_is_strict(site):
-    channel = site.connect(site.url("a")).session.channel
+    channel = site.connect(site.url("a"))._latest_session.channel
     assert channel.welcome["strict"] is True
     with pytest.raises(vsync.RequestFailed, match="no argument 'lockspace'"):
         channel.call("dlm", "lock", {"h": 1, "name": "x", "mode": 5, "lockspace": "bank"}, 30)
@@ -52,7 +52,7 @@ def test_a_channel_that_has_handled_all_frames_is_not_behind(site):
     """Otherwise ``close``, and a check of a suspended lock, would wait for an eighth of a lease."""
     locks = site.connect(site.url("a"))
     locks.acquire("behind", timeout=30).release(wait=True)
-    until(lambda: not locks.session.channel._is_behind())
+    until(lambda: not locks._latest_session.channel._is_behind())
 
 
 def test_asyncio(site):
@@ -118,7 +118,7 @@ def test_a_key_has_the_rights_of_its_user(site):
     with pytest.raises(dlm.DLMError, match="permission"):
         dlm.connect(site.url("a"), space="closed")
     with pytest.raises(vsync.RequestFailed) as refused:
-        remote.session.channel.call("dlm", "drain", {"on": True})
+        remote._latest_session.channel.call("dlm", "drain", {"on": True})
     assert refused.value.code == "permission"
 
 
@@ -180,7 +180,7 @@ def test_a_policy_that_relies_on_node_fencing_serves_nobody():
 
 
 def test_a_node_that_drains_is_taken_last(site):
-    channel = site.local("a").session.channel
+    channel = site.local("a")._latest_session.channel
     site.stack.callback(channel.call, "dlm", "drain", {"on": False})
     channel.call("dlm", "drain", {"on": True})
     for nodes, taken in ("ab", "b"), ("a", "a"):

@@ -20,7 +20,7 @@ pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timeout(240)]
 
 
 def node_of(locks):
-    return locks.session.channel.welcome["node"]["name"]
+    return locks._latest_session.channel.welcome["node"]["name"]
 
 
 def address(site, *ports):
@@ -59,7 +59,7 @@ def test_threads_of_one_client_leave_a_node_together(site):
         until(lambda: sum(one.node != 1 for one in other.contenders("queue") or ()) == 4)
         held.release()
         assert all(call.outcome().valid for call in calls)
-    assert locks.connection._attempts <= 1 + len(calls)
+    assert locks._connection._attempts <= 1 + len(calls)
 
 
 def test_a_name_with_several_addresses_stands_for_several_nodes(monkeypatch):
@@ -116,7 +116,7 @@ def test_retries_slow_down_and_name_their_cause_once(site, caplog):
         locks.acquire("x")
     assert all(f"127.0.0.1:{port} refuses the connection" in str(failed.value) for port in ports)
     assert [record.getMessage().split(":")[0] for record in caplog.records] == ["still trying to connect"]
-    assert locks.connection._attempts < 20  # with a constant pause: 120
+    assert locks._connection._attempts < 20  # with a constant pause: 120
 
 
 @pytest.mark.timing
@@ -128,8 +128,8 @@ def test_a_shorter_lease_costs_no_remote_holder_its_lock(site):
     set_lease(60_000)
     locks = site.remote(keep=False)
     with Watch([locks.acquire("lease", timeout=LONG_S)]):
-        lease = locks.session.lease()
-        until(lambda: locks.session.lease() != lease)  # it asks next when the long lease says so
+        lease = locks._latest_session.lease()
+        until(lambda: locks._latest_session.lease() != lease)  # it asks next when the long lease says so
         set_lease(2000)
-        began = locks.session.clock_us()
-        until(lambda: locks.session.clock_us() > began + 5_000_000)  # the node's limit for silence is 4 s
+        began = locks._latest_session.clock_us()
+        until(lambda: locks._latest_session.clock_us() > began + 5_000_000)  # the node's limit for silence is 4 s

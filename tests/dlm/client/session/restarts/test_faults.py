@@ -105,15 +105,15 @@ def test_a_program_that_began_during_a_restart_does_not_take_a_crash_for_another
     assert site.cluster.leave("a") == 0
     with contextlib.closing(dlm.Client(site.cluster["a"].url)) as locks:
         call = InThread(lambda: locks.acquire("first", timeout=LONG_S).release())
-        until(lambda: locks.connection.failed_dials)
+        until(lambda: locks._connection.failed_dials)
         site.heal()
         call.outcome()
-        assert not locks.connection.expects_daemon()  # elections would not report a lost quorum
+        assert not locks._connection.expects_daemon()  # elections would not report a lost quorum
         site.cluster.kill("a")
         until(lambda: locks.state == "offline")
         with pytest.raises(dlm.NotConnected, match="is not running"):
             locks.try_lock("second")
-        assert not locks.connection.follows_restart()
+        assert not locks._connection.follows_restart()
 
 
 def test_a_pipe_in_place_of_the_restart_note_blocks_no_client(site):
@@ -138,7 +138,7 @@ def test_a_release_with_a_value_waits_for_the_daemon(site):
 def test_a_remote_lock_outlives_its_connection(site, fault):
     relay, url = site.cable("b")
     locks = site.connect(url)
-    held, first = locks.acquire(fault, keep=True), locks.session
+    held, first = locks.acquire(fault, keep=True), locks._latest_session
     waiter = waiter_for(site, fault)
     with Watch([held]):
         getattr(relay, fault)()
@@ -212,7 +212,7 @@ def test_a_kept_lock_that_is_released_twice_leaves_nothing(site):
     locks = site.remote()
     with locks.lock("twice", keep=True) as held:
         held.release(wait=True)
-    until(lambda: not locks.connection.keeper.releasing)
+    until(lambda: not locks._connection.keeper.releasing)
 
 
 def test_a_broken_lock_cannot_move_away(site):

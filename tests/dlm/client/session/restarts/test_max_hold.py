@@ -122,8 +122,8 @@ def test_a_leader_outlasts_its_limit_while_it_renews_and_is_then_replaced(site, 
 @pytest.mark.parametrize("where", ["local", "remote"])
 def test_work_in_a_thread_renews_the_handle_of_an_event_loop(site, where):
     def work(held):
-        first = held.hold_until()
-        until(lambda: held.renew() or held.hold_until() > first + 1_500_000, "the renewals", LONG_S)
+        first = held._hold_until()
+        until(lambda: held.renew() or held._hold_until() > first + 1_500_000, "the renewals", LONG_S)
 
     async def main():
         async with dlm.AsyncClient(url_of(site, where)) as locks, locks.lock("thread", max_hold=1) as held:

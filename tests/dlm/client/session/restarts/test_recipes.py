@@ -50,7 +50,7 @@ def test_a_counter_outlives_the_only_node_that_has_used_it(site):
 def test_a_remote_client_counts_at_another_node_during_a_drain(site):
     locks = site.remote(patience=LONG_S)
     assert locks.counter("tickets").add() == 1
-    url = site.cluster[locks.session.channel.welcome["node"]["name"]].url
+    url = site.cluster[locks._latest_session.channel.welcome["node"]["name"]].url
     assert site.start("vsync", "drain", url=url).wait(LONG_S) == 0
     assert locks.counter("tickets").add(timeout=LONG_S) == 2
     assert site.start("vsync", "drain", "--undo", url=url).wait(LONG_S) == 0
@@ -123,7 +123,7 @@ def test_a_restart_is_no_gap_if_the_quorum_returns_just_after_a_look_has_stopped
         return await look(*args) if len(looks) > 1 else None
 
     monkeypatch.setattr(election, "_look", stopped_once)
-    monkeypatch.setattr(type(locks.connection), "expects_daemon", lambda *_: True)
+    monkeypatch.setattr(type(locks._connection), "expects_daemon", lambda *_: True)
     change = InThread(lambda: next(changes))
     term._notifier.notify()
     until(lambda: len(looks) > 1, "a second look", 20)
@@ -134,7 +134,7 @@ def test_a_restart_is_no_gap_if_the_quorum_returns_just_after_a_look_has_stopped
 def test_a_leader_that_holds_its_lock_and_is_not_in_the_group_yet_leads(site):
     """So it is after a restart, if its new session has the number of the former one."""
     term = site.local("a").election("same").campaign()
-    term._notifier.abandon()
+    term._notifier._abandon()
     until(lambda: not term._notifier._groups.memberships, "the leave")
     changes = site.local("b").election("same").changes()
     assert next(changes).term == term.fence

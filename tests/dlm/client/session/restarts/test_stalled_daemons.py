@@ -16,7 +16,7 @@ pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing, pytest.mar
 
 
 def rests(client):
-    return client.connection.session.channel.pace.rests and client.connection.keeper.listens
+    return client._connection.session.channel.pace.rests and client._connection.keeper.listens
 
 
 def stall(site, *nodes):
@@ -34,7 +34,7 @@ def test_a_stall_of_two_daemons_costs_no_remote_client_its_session(site, monkeyp
 
     def stall_until_all_have_searched(clients):
         until(lambda: all(map(rests, clients)))
-        connections = [client.connection for client in clients]
+        connections = [client._connection for client in clients]
         before = [(each.session, each._attempts) for each in connections]
         stall(site, "a", "b")
         until(lambda: all(each._attempts > count for each, (_, count) in zip(connections, before, strict=True)))
@@ -72,7 +72,7 @@ def test_resting_clients_behind_a_balancer_leave_a_daemon_that_hangs(site, monke
 
 def test_a_waiter_renews_its_lease_before_it_gets_the_lock(site):
     held, waiter = site.local("b").acquire("rested"), site.remote("a")
-    pace = waiter.session.channel.pace
+    pace = waiter._latest_session.channel.pace
     call = InThread(lambda: (waiter.acquire("rested"), pace.answer.asked))
     until(lambda: rests(waiter) and boot_us() - pace.asked > 3 * pace.interval)
     previous = pace.answer.asked

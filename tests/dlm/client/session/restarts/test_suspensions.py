@@ -41,7 +41,7 @@ class Work:
 
     def is_suspended(self):
         """This is no look, so the program notices nothing."""
-        return self.held.loss_now() == "lease"
+        return self.held._loss_now() == "lease"
 
     def can_be_resumed(self):
         return self.held._record.may_resume_late()
@@ -143,7 +143,7 @@ def test_a_worker_that_starts_over_gives_its_lock_up_only_in_the_same_process_an
     end = crash(site)
     assert first.lost.wait(LONG_S)
     end()
-    until(lambda: first.loss_now() is None)
+    until(lambda: first._loss_now() is None)
 
     with (namesake := Site(nodes=1)).cluster, namesake.stack:
         namesake.local("a").acquire("ready", timeout=LONG_S)
@@ -154,7 +154,7 @@ def test_a_worker_that_starts_over_gives_its_lock_up_only_in_the_same_process_an
         finally:
             os._exit(2)
     assert os.waitpid(child, 0)[1] == 0
-    assert first.loss_now() is None
+    assert first._loss_now() is None
 
     assert site.local("b").acquire("worker", timeout=30).valid
     assert first.lost.reason == "daemon_gone"

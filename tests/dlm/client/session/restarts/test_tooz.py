@@ -59,7 +59,7 @@ def test_a_suspended_lock_is_never_released_as_forgotten(site, monkeypatch):
     until(lambda: held._is_doubted and control.suspended)
     for name in "abc":
         site.cluster.cont(name)
-    until(lambda: control.lost_reason == "forgotten")
+    until(lambda: control._lost_reason == "forgotten")
     assert lock.is_still_owner()
 
 
@@ -73,7 +73,7 @@ def test_a_block_that_has_stopped_at_a_suspension_raises(site, has_stopped):
             until(lambda: held._is_doubted and not (has_stopped and lock.is_still_owner()))
             for name in "abc":
                 site.cluster.cont(name)
-            until(lambda: held.loss_now() is None)
+            until(lambda: held._loss_now() is None)
 
     service = started(site, f"vsync://{site.cluster['a'].socket}", b"service")
     lock = service.get_lock(b"stops")

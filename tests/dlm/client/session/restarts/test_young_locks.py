@@ -22,7 +22,7 @@ async def restart_after_a_burst(cluster, stack):
     clients = [await stack.enter_async_context(dlm.AsyncClient(cluster["a"].url)) for _ in range(CLIENTS)]
     requests = [locks.acquire(f"{at}/{number}") for at, locks in enumerate(clients) for number in range(LOCKS)]
     handles = await asyncio.gather(*requests)
-    await until(lambda: any(locks.connection.keeper.keeps.batches.in_flight for locks in clients))
+    await until(lambda: any(locks._connection.keeper.keeps.batches.in_flight for locks in clients))
     cluster["a"].process.terminate()
     await until(lambda: not cluster["a"].running)
     assert sum(held.valid and held.kept for held in handles) == CLIENTS * LOCKS

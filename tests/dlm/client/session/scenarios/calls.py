@@ -18,8 +18,8 @@ COVERED = set()  #: the public methods that they use
 LEFT_OUT = {
     "it only makes an object, whose locks go through acquire or acquire_all": """
         Client.barrier Client.counter Client.election Client.semaphore Client.synchronized Client.exclusive
-        Client.shared Client.transaction Client.over""",
-    "it asks the node by Client.call, as the call `ask` does, and touches no handle": """
+        Client.shared Client.transaction""",
+    "it asks the node by Client._call, as the call `ask` does, and touches no handle": """
         Client.contenders Client.failures Client.held_at Client.history Client.holders Client.ls Client.snapshot
         Client.spaces Client.waiting Client.why Client.create_space Client.set_space Client.recoveries
         Client.next_recovery Client.recovered Lockspace.blockers Lockspace.query""",
@@ -27,10 +27,6 @@ LEFT_OUT = {
         Client.once_per Client.reset_once""",
     "it changes no lock": """
         Client.fileno Client.on_report Client.on_state Client.open HeldAll.count HeldAll.index Lockspace.fileno""",
-    "only the other parts of the package call it": """
-        Client.attempt Client.call Held.lease_rest_s Held.loss_error Held.loss_now Held.still_suspended
-        Held.take_blocking HeldAll.lease_rest_s HeldAll.loss_error HeldAll.loss_now HeldAll.take_blocking
-        Held.kept_until Held.hold_until HeldAll.hold_until HeldAll.still_suspended""",
 }
 
 _numbers = itertools.count()
@@ -127,10 +123,10 @@ class Stage:
 
     # -- handles
 
-    @call("Held.release Held.abandon")
+    @call("Held.release")
     def release(self):
         self.held.release()
-        self.held.abandon()
+        self.held._abandon()
 
     @call("Held.renew HeldAll.renew")
     def renew(self):
@@ -141,10 +137,10 @@ class Stage:
     def release_cached(self):
         self.used.release()
 
-    @call("HeldAll.release HeldAll.abandon")
+    @call("HeldAll.release")
     def release_all(self):
         self.both.release(wait=True)
-        self.both.abandon()
+        self.both._abandon()
 
     @call("Held.convert")
     def convert(self):
@@ -204,13 +200,13 @@ class Stage:
             mode = held.mode  # first: it may rise, but only after the node has granted that
             if held.valid and not self._protected(other, held.name, mode, there) and held.valid:
                 found.append(f"{held.name.decode()} is valid in {mode.name}, but the node does not protect it")
-        self.in_the_way.abandon()
+        self.in_the_way._abandon()
         self.space.close()
         for held in self.handles:
-            held.abandon()
+            held._abandon()
         try:
             names = {*there, *(held.name for held in self.handles), b"idle"}
-            other.acquire_all(*names, timeout=LONG_S / 6).abandon()
+            other.acquire_all(*names, timeout=LONG_S / 6)._abandon()
         except dlm.LockTimeout:
             found.append("a lock stays that no handle can release")
         return found

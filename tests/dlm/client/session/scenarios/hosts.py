@@ -42,7 +42,7 @@ class Hosts:
             until(partial(self.is_ready, name), f"{name} in a primary view")
         for name in self.names:
             with dlm.Client(self.address(name), patience=LONG_S) as locks:
-                locks.acquire(f"ready/{name}", timeout=LONG_S).abandon()
+                locks.acquire(f"ready/{name}", timeout=LONG_S)._abandon()
 
     def is_ready(self, name):
         return True
@@ -111,8 +111,8 @@ class LatestNode:
     def channel(self, *name):
         return self.node.channel(*name)
 
-    def async_channel(self, *name):
-        return self.node.async_channel(*name)
+    def _async_channel(self, *name):
+        return self.node._async_channel(*name)
 
 
 class Embedded(Hosts):

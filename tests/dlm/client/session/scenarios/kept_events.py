@@ -87,7 +87,7 @@ class Trial:
 
     @property
     def channel(self):
-        return self.client.connection.session.channel
+        return self.client._connection.session.channel
 
     def calls_have_ended(self):
         return all(call.ended() for call in self.calls)
@@ -141,7 +141,7 @@ class Trial:
 
     def abandon(self):
         async def flow():
-            self.held.abandon()
+            self.held._abandon()
             self.has_abandoned = True
 
         self._use(flow)
@@ -154,13 +154,13 @@ class Trial:
             if is_released_by_another_thread or {"drain", "undrain"} & set(self.events):
                 return
             if not self.held.released:
-                self.held.abandon()
+                self.held._abandon()
             first_channel = self.channel
             may_be_repeated = not first_channel._closed
             again = await self.client.try_lock("r")
             first_try_may_hold_it = may_be_repeated and first_channel._closed
             if again is not None:
-                again.abandon()
+                again._abandon()
             elif not (self.may_lose or first_try_may_hold_it):
                 self.faults.append("the program's own released lock was in its way")
 
@@ -186,7 +186,7 @@ class Trial:
         self.may_lose = self.stops_keeping = True
         daemon_may_be_down = not self.channel.remote and "restart" in self.events
         is_view = self.client is not self.program.client  # closing one waits for no move
-        session = self.client.connection.session
+        session = self.client._connection.session
         has_ended = session.channel._closed or END in [frame for _, frame in session.channel._down.frames]
         farewell_is_lost = has_ended and not session.closed
         if daemon_may_be_down or is_view or farewell_is_lost:
@@ -195,7 +195,7 @@ class Trial:
 
     def review_and_close(self):
         """The keeper skips a lock that waits for its RESUME, unless something draws its attention to it."""
-        self.client.connection.keeper.attend(self.held._record.kept)
+        self.client._connection.keeper.attend(self.held._record.kept)
         self.close()
 
     # -- other events
@@ -229,7 +229,7 @@ class Trial:
     def reset(self):
         """The connection ends. The node still reads the requests in flight, but their replies are lost."""
         channel = self.channel
-        is_kept = self.held is not None and self.held.kept_until()
+        is_kept = self.held is not None and self.held._kept_until()
         if self.stops_keeping or not (is_kept and channel.remote):
             self.may_lose = self.may_stay_parked = True
         channel._down.send(END)
@@ -292,12 +292,12 @@ class Trial:
         if held is None or not would_be_valid(held):
             return
         modes = [Mode(lock.mode) for lock in self.stage.kept(self.last_node)]
-        if held.kept_until() and held.mode not in [both(mode, held.mode) for mode in modes]:
+        if held._kept_until() and held.mode not in [both(mode, held.mode) for mode in modes]:
             self.faults.append("the handle relies on a keep time or a mode that the table does not have")
 
     def finish(self):
         """All calls return, and the lock is held unless it had a reason to end. Its release leaves nothing."""
-        stage, keeper = self.stage, self.client.connection.keeper
+        stage, keeper = self.stage, self.client._connection.keeper
         stage.cluster.advance(self.settle_s)
         if self.held is None:
             self.undrain()  # a draining node grants no new lock
@@ -305,7 +305,7 @@ class Trial:
         held = self.held
         self.compare_with_table()
         if held is not None and not (held.valid or held.released or self.may_lose):
-            self.faults.append(f"the lock is lost: {held.loss_now()}")
+            self.faults.append(f"the lock is lost: {held._loss_now()}")
         if held is not None and not (held.released or self.may_lose):
             errors = [call.result for call in self.calls if isinstance(call.result, dlm.DLMError)]
             self.faults += [f"a call raised {e!r}" for e in errors if not isinstance(e, dlm.LockBusy)]
@@ -314,7 +314,7 @@ class Trial:
             if stage.parked(self.last_node):
                 self.faults.append("the lock was not resumed")
         if held is not None and not held.released:  # a second release would hide a lost one
-            held.abandon()
+            held._abandon()
         stage.cluster.advance(2 * KEEP_S if self.may_stay_parked else self.settle_s)
         rows = stage.call(self.observer, lambda: self.other.ls(fresh=True))
         if [holder for row in rows for holder in row.holders if not (holder.orphan or holder.cached)]:

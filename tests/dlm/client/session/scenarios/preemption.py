@@ -48,7 +48,7 @@ class Threads:
         self._target = self._meanwhile = None
         self._run_task, self._process._step = self._process._step, self._step
         self._add_worker, self._process.worker = self._process.worker, self._worker
-        connection = program.client.connection
+        connection = program.client._connection
         self._connect, connection.new_channel = connection.new_channel, self._new_channel
         program.judge = lambda judge=program.judge: _with_trace(None, judge)
         program.got = lambda held, got=program.got: _with_trace(None, got, held)

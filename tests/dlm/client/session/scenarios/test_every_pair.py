@@ -181,7 +181,7 @@ def test_the_first_trial_of_a_process_reaches_the_same_places_as_the_next():
 def test_a_trial_does_not_meet_the_unattended_lock_of_an_earlier_one():
     first = kept_events.places_of("remote: acquire", "nothing")
     earlier = kept_events.Trial("remote acquire_kept:")
-    earlier.client.connection.keeper.verdicts.saw_suspended(earlier.held._record)
+    earlier.client._connection.keeper.verdicts.saw_suspended(earlier.held._record)
     assert kept_events.places_of("remote: acquire", "nothing") == first
 
 
@@ -261,7 +261,7 @@ def test_a_restart_is_expected_while_the_reader_ends_the_session():
 
     class Asking(kept_events.Trial):
         def ask(self):
-            answers.append(self.client.connection.expects_daemon())
+            answers.append(self.client._connection.expects_daemon())
 
     for place in places_in(Session.end_all, story, "nothing"):
         Asking(story).play(place, "ask")
@@ -276,7 +276,7 @@ def test_a_waiting_request_does_not_check_every_delayed_release():
             checked.append(self)
             return True
 
-    keeper = kept_events.Trial("local:").client.connection.keeper
+    keeper = kept_events.Trial("local:").client._connection.keeper
     keeper.releasing = {Delayed(): None for _ in range(100)}
     assert not keeper.verdicts._has_moved_releases()
     assert len(checked) == 1

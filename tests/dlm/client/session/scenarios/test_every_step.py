@@ -94,7 +94,7 @@ def no_collector():
 
 
 def assert_all_free(locks, other, where):
-    locks.session.channel.call("dlm", "waiting", {"space": "default"})  # now the node has all its requests
+    locks._latest_session.channel.call("dlm", "waiting", {"space": "default"})  # now the node has all its requests
     try:
         other.acquire_all(*NAMES, timeout=LONG_S).release()
     except dlm.LockTimeout:
@@ -113,7 +113,7 @@ def test_19_an_exception_at_every_step(host, work, stride):
             assert error is not None, f"swallowed at {where}"
             assert CANCEL_SCOPE.get() is None, f"still in a cancel scope after {where}"
             if where.endswith(HANDING_OVER) and not kept:
-                kept.extend(locks.session.handles())
+                kept.extend(locks._latest_session.handles())
             while kept:
                 with contextlib.suppress(dlm.NotHeld):
                     kept.pop().release()
@@ -121,7 +121,7 @@ def test_19_an_exception_at_every_step(host, work, stride):
     assert where is None, "interrupts leave something that makes each call longer"
     assert step > 500
     assert_all_free(locks, other, "the last step")
-    until(lambda: not other.session.channel.call("dlm", "stats", {})["handles"], "a node without handles")
+    until(lambda: not other._latest_session.channel.call("dlm", "stats", {})["handles"], "a node without handles")
 
 
 @pytest.mark.parametrize("stride", [197, pytest.param(FINE, marks=pytest.mark.long)])
@@ -178,7 +178,7 @@ def interrupted(stepper, work, moves, step):
     """Interrupt a call of the client for threads. Return where that happened, and the faults afterwards."""
     trial = Trial("remote:")
     locks = dlm.Client.__new__(dlm.Client)
-    ClientBase.__init__(locks, trial.client.connection, "default", True)
+    ClientBase.__init__(locks, trial.client._connection, "default", True)
 
     async def main_thread():
         trial.threads.block_in_waits(stepper.suspended)
@@ -191,7 +191,7 @@ def interrupted(stepper, work, moves, step):
     where, error = trial.stage.call(trial.program, main_thread)
     assert where is None or error is not None, f"swallowed at {where}"
     if trial.held is None and where.endswith(HANDING_OVER):
-        (trial.held,) = locks.connection.session.handles()
+        (trial.held,) = locks._connection.session.handles()
     trial.finish()
     return where, trial.faults
 

@@ -70,7 +70,7 @@ def test_18_a_fork_while_four_threads_use_the_client(output_of, kind):
             if not os.fork():
                 try:
                     with locks.lock("x", timeout=30):
-                        if locks.session.is_remote:  # its lock would outlive it by a lease
+                        if locks._latest_session.is_remote:  # its lock would outlive it by a lease
                             locks.close()
                         os._exit(0)
                 except dlm.ForkedProcess:  # an embedded node stays with the parent

@@ -70,7 +70,7 @@ def test_04_on_lost_returns_before_anything_new_is_granted(host, in_thread):
     locks.acquire("a", on_lost=lambda _, reason: go.wait(LONG_S) and events.append(reason))
     host.restart()
     asking = in_thread(lambda: locks.acquire("b").release() or events.append("granted"))
-    until(lambda: locks.watch.called.listeners, "a wait for the callback")
+    until(lambda: locks._watch.called.listeners, "a wait for the callback")
     go.set()
     asking.outcome()
     assert events == ["daemon_gone", "granted"]
@@ -104,7 +104,7 @@ def test_06_with_a_patience_of_0_a_waiting_request_ends_with_its_node(hosts, in_
     with pytest.raises(dlm.NotConnected):
         asking.outcome()
     until(lambda: holder.contenders() == (), "an empty queue")
-    held.abandon()
+    held._abandon()
 
 
 def test_07_with_patience_it_lines_up_again_at_the_end(hosts, in_thread):
@@ -115,8 +115,8 @@ def test_07_with_patience_it_lines_up_again_at_the_end(hosts, in_thread):
     hosts.wait_for_waiters("x", 2)
     hosts.restart()
     hosts.wait_for_waiters("x", 2)
-    held.abandon()
-    second.outcome().abandon()
+    held._abandon()
+    second.outcome()._abandon()
     assert first.outcome().fence > second.outcome().fence
 
 
@@ -124,7 +124,7 @@ def test_07_its_time_out_counts_from_the_call(host, in_thread, monkeypatch):
     locks, limits, real = host.client(patience=math.inf).open(), [], dlm.client.session.session.Session.request
 
     def request(session, verb, args, *reply):
-        if verb == "lock" and session.connection is locks.connection:
+        if verb == "lock" and session.connection is locks._connection:
             limits.append(args["timeout_us"] / 1e6)
         return real(session, verb, args, *reply)
 
@@ -154,7 +154,7 @@ def test_08_a_silent_node_is_not_taken_for_a_holder(host, in_thread):
         with pytest.raises(dlm.NotConnected, match="does not answer"):
             listing.outcome()
     assert late.value.reason == "no_daemon"
-    locks.acquire("x", timeout=LONG_S).abandon()  # the two requests were withdrawn
+    locks.acquire("x", timeout=LONG_S)._abandon()  # the two requests were withdrawn
 
 
 def test_09_a_node_is_back_without_a_majority(hosts, in_thread):
@@ -188,7 +188,7 @@ def test_11_a_cached_lock_of_a_former_generation_is_requested_anew(hosts):
     lock.acquire().release()
     with hosts.paused():
         between = hosts.client("b").acquire("x", timeout=LONG_S)
-        between.abandon()
+        between._abandon()
     assert lock.acquire().fence > between.fence
 
 
@@ -239,7 +239,7 @@ def test_15_a_term_is_lost_before_the_next_begins(hosts, in_thread):
         hosts.restart()
         second, both_led = rival.outcome()
         assert not both_led
-        second.abandon()
+        second._abandon()
         assert first.fence < second.fence < next(terms).fence
 
 
@@ -288,7 +288,7 @@ async def test_a_coroutine_as_on_lost_ends_before_anything_new_is_granted(host):
     events = []
 
     async def on_lost(held, reason):
-        while not locks.connection.watch.called.listeners:  # until a request waits for it
+        while not locks._connection.watch.called.listeners:  # until a request waits for it
             await asyncio.sleep(0.002)
         async with locks.lock("its own"):
             events.append(reason)

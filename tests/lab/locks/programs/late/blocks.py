@@ -114,7 +114,7 @@ class Working(Outlasting):
         self._world.met["interrupted work has seen its lock return"] += is_interrupted and not any(
             belief.looks.was_invalid for belief in beliefs
         )
-        rival, was_suspended = self._rival_of(held), held.loss_now() == "lease"
+        rival, was_suspended = self._rival_of(held), held._loss_now() == "lease"
         return _End(beliefs, self._clock.now, rival, self._is_valid(held), was_suspended, is_interrupted)
 
     async def _stop_and_clean_up(self, held: AsyncHandle) -> None:
@@ -150,7 +150,7 @@ class Working(Outlasting):
     async def _check_no_record(self, client: AsyncClient, name: bytes) -> None:
         """No other task writes the value block of this name."""
         probe = await client.acquire(name, Mode.PR, 4 * self._lease / SECOND, keep=False, cache=False)
-        probe.abandon()
+        probe._abandon()
         if probe.value:
             raise Violation("UNFINISHED", f"{self.program}: the interrupted job {name!r} is recorded")
         self._world.met["interrupted job has no record"] += 1

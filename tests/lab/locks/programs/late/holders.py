@@ -68,7 +68,7 @@ class Outlasting(Once):
     def _look(self, held: AsyncHandle) -> bool:
         """Return whether it is valid, by one of the looks that give nothing up."""
         looks = [lambda: held.valid, lambda: not held.lost, lambda: held.lost.reason is None]
-        if held.loss_now() in (None, "lease"):
+        if held._loss_now() in (None, "lease"):
             looks.append(lambda: not held.suspended)
         return self._saw(held, self._rng.choice(looks)())
 
@@ -138,7 +138,7 @@ class Outlasting(Once):
         pause = int(self._rng.choice([0.1, 0.1, 0.5, 0.9, 1.8]) * states.FORGOTTEN_AFTER_US)
         while await self._work(held):
             while not self._look(held):
-                if self._world.over or held.loss_now() != "lease":
+                if self._world.over or held._loss_now() != "lease":
                     return
                 await self.program.process.sleep(pause)
             self._world.met["poller goes on"] += 1
@@ -173,7 +173,7 @@ class Outlasting(Once):
     async def _dawdle_until_return(self, held: AsyncHandle) -> None:
         """The same, but often just until the lock is valid again, which the program does not notice."""
         await self._dawdle()
-        while held.loss_now() == "lease" and self._happens(0.93):
+        while held._loss_now() == "lease" and self._happens(0.93):
             await self.program.process.sleep(self._lease // 2)
 
     async def _linger(self, held: AsyncHandle) -> None:

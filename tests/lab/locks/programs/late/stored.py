@@ -57,7 +57,7 @@ class Storing(Outlasting):
         if await self._work(held):
             await self._linger(held)
             await self.program.process.sleep(self.program.time_to_resume() + self._lease // 2)  # for FORSAKEN
-        held.abandon()
+        held._abandon()
 
     async def _is_between_sessions(self, held: AsyncHeld) -> bool:
         """Work, and then look at the handle until its session has lost the lock."""
@@ -80,7 +80,7 @@ class Storing(Outlasting):
                 held.check()
                 raise Violation("CALL", f"{self.program}: check() accepts the suspended {held!r}")
             await self._keep_to_the_end()
-        held.abandon()
+        held._abandon()
 
     async def _do_on_lost(self, client: AsyncClient) -> None:
         calls: list[str] = []
@@ -90,19 +90,19 @@ class Storing(Outlasting):
             if calls:
                 self._judges.suspensions.forsake(*self.program.beliefs_of(held))
                 await self._keep_to_the_end()
-        held.abandon()
+        held._abandon()
 
     async def _do_drop(self, client: AsyncClient) -> None:
         held = await self._take(client)
         (belief,) = self.program.beliefs_of(held)
         if await self._work(held) and self._happens(0.6):
             await self._dawdle_until_return(held)
-        if belief.looks.was_invalid and held.loss_now() in (None, "lease"):
+        if belief.looks.was_invalid and held._loss_now() in (None, "lease"):
             self._judges.suspensions.dropped(belief)
             belief.drop_handle()
             self.program.process.signal(bool)  # a real process sweeps the handle without another reason to run
         else:
-            held.abandon()
+            held._abandon()
 
     async def _do_ask_again(self, client: AsyncClient) -> None:
         held = await self._take(client)
@@ -114,11 +114,11 @@ class Storing(Outlasting):
                 self._got(second)
                 await self._write_and_release(second)
         except errors.Deadlock:
-            if held.lost_reason != "broken":  # that stays with its holder for the lock delay
+            if held._lost_reason != "broken":  # that stays with its holder for the lock delay
                 text = f"{self.program}: {held!r} blocks the next request of its task"
                 raise Violation("FORSAKEN", text) from None
         finally:
-            held.abandon()
+            held._abandon()
 
     async def _do_ask_elsewhere(self, client: AsyncClient) -> None:
         """Request the name through a new client. Only a conflicting request of the acquirer gives the lock up."""
@@ -138,7 +138,7 @@ class Storing(Outlasting):
                     if belief.valid():
                         raise Violation("FORSAKEN", f"{belief} stays, although its task has requested it again")
                     self._world.met["returned lock requested through another client"] += 1
-        held.abandon()
+        held._abandon()
 
     async def _ask_briefly(self, other: Program) -> None:
         """The request ends before the first handle could count as forgotten."""
@@ -146,4 +146,4 @@ class Storing(Outlasting):
             client = other.client if self._lock_space == "default" else await other.client.space(self._lock_space)
             second = await client.acquire(self._lock_name, timeout=self._lease / 2 / SECOND, cache=False)
             other.got(second)
-            second.abandon()
+            second._abandon()

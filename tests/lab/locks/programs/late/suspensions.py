@@ -176,7 +176,7 @@ class SuspensionRules(Plugin):
 
     def _is_protected(self, belief: Belief) -> bool:
         """True if the guarantee covers a lock, and nothing would excuse its loss."""
-        story, reason = self._stories.get(belief), belief.held.lost_reason
+        story, reason = self._stories.get(belief), belief.held._lost_reason
         excusable = reason if reason in ("max_hold", states.FORGOTTEN) else None
         return story is not None and story.is_covered and not self._excuse(belief, story, excusable or "lease")
 
@@ -206,17 +206,17 @@ class SuspensionRules(Plugin):
     def _was_requested_again(self, belief: Belief, since: int) -> bool:
         """The program has requested the name again. That request may not have reached its node yet."""
         program, held = belief.program, belief.held
-        session = program.client.connection.session
+        session = program.client._connection.session
         notes = session.registered.values() if session is not None else ()
         serials = [note.serial for note in notes if (note.space, note.name) == (held.space, held.name)]
         serials += [
             each.lock[1] for each in self._requests.since(belief.name, since) if each.lock[0] in program.sessions
         ]
-        return any(serial > held.serial for serial in serials)
+        return any(serial > held._serial for serial in serials)
 
     def _was_requested(self, belief: Belief, since: int) -> bool:
         """A conversion whose reply the holder has not read may have given the lock another mode in the table."""
-        own = {(session, belief.held.serial) for session in belief.program.sessions}
+        own = {(session, belief.held._serial) for session in belief.program.sessions}
         requests = self._requests.since(belief.name, since)
         conversions = [each for each in self._requests.since(belief.name, belief.since) if each.lock in own]
         modes = {belief.mode, *(each.mode for each in conversions[-2:] if len(conversions) > 1)}

@@ -40,7 +40,7 @@ class Greedy:
         self._first: AsyncHandle | None = None
         self._has_window = has_window
         if not has_window:  # with unlimited patience, its tries would be repeated faster than the node reads them
-            program.client.connection.patience = program.client.connection.patience or 0
+            program.client._connection.patience = program.client._connection.patience or 0
         self._world, self._clock = program.world, program.process.scheduler
         self._numbers = itertools.count()
         self._arrived: set[bytes] = set()  # at the node's socket
@@ -85,7 +85,7 @@ class Greedy:
 
     def count_states(self) -> None:
         """Look at the window."""
-        session = self.program.client.connection.session
+        session = self.program.client._connection.session
         self._seen.update(session.window.unsent.values() if session is not None else ())
         passed_over = {each for each in self._seen if each.is_passed_over} - self._passed_over
         self._passed_over |= passed_over
@@ -93,7 +93,7 @@ class Greedy:
 
     async def _call(self, kind: str) -> None:
         name, session = b"%s%d-%d" % (GREEDY, self.program.pid, next(self._numbers)), None
-        if not self._has_window and (session := self.program.client.connection.session) is not None:
+        if not self._has_window and (session := self.program.client._connection.session) is not None:
             session.window.room = 1 << 30
         try:
             held: AsyncHandle | None = await getattr(self, "_do_" + kind)(name)

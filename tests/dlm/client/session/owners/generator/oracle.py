@@ -144,7 +144,7 @@ class Hold:
         for other in others:
             self.require(not other.held.released, "foreign release", f"has ended the hold of {other}")
         if is_stranger and self._is_justified(error, rivals):
-            self.held.abandon()
+            self.held._abandon()
             return
         is_last_use = not any(other.held is self.held for other in others)
         is_report_of_loss = self.is_lost and isinstance(error, dlm.LockLost)
