@@ -16,6 +16,7 @@ from dlm.client.session.flows import run
 from dlm.protocol.arguments import MAX_RECIPE_NAME
 from dlm.protocol.permits import permit_name
 from dlm.recipes.by_name import LOCK, SUFFIXES
+from dlm.types.history import NameHistory
 from dlm.types.names import name_bytes, name_text
 from vsync.helpers.habits import url_option
 from vsync.helpers.option_types import MAX_COUNT
@@ -71,7 +72,7 @@ def history(
             return _held_at(locks, key, position, as_json, nodes)
         answer = _events(locks, key, limit)
         recipes = {kind: rows for kind, parts in _recipes(locks, key) if (rows := _merged(parts)[-(limit or 0) :])}
-    found = dlm.NameHistory._from_answer(answer)
+    found = NameHistory._from_answer(answer)
     if as_json:
         others = [
             {"kind": kind, "name": name_text(key), "events": [event.to_json() for event, _ in rows]}
@@ -122,7 +123,7 @@ def _worded(answer: Answer) -> list[Worded]:
     words = (
         "suspended" if row.get("suspended") else WORDS.get(row["what"], row["what"]) for row in answer["events"]
     )
-    return list(zip(dlm.NameHistory._from_answer(answer), words, strict=True))
+    return list(zip(NameHistory._from_answer(answer), words, strict=True))
 
 
 def _merged(parts: Mapping[bytes, Answer]) -> list[Worded]:

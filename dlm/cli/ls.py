@@ -17,6 +17,7 @@ from dlm.cli.recipe_state import folded
 from dlm.client.session import inspection
 from dlm.client.session.flows import blocking
 from dlm.types.names import name_bytes, name_text
+from dlm.types.why import Withheld
 from vsync.helpers.habits import url_option
 from vsync.helpers.option_types import MAX_COUNT
 from vsync.helpers.text_table import say
@@ -66,7 +67,7 @@ def ls(
         if waiting:
             args = {"prefix": name_bytes(prefix), "limit": limit or MAX_COUNT, "fresh": fresh, **whose}
             answer = blocking(inspection.waits)(locks, {**args, "space": None if everywhere else space_name})
-            reasons = list(map(dlm.Withheld._from_row, answer["withheld"]))
+            reasons = list(map(Withheld._from_row, answer["withheld"]))
         else:
             names = blocking(inspection.find)(locks, prefix, limit and limit + 1, fresh, whose)
             reasons = locks.waiting()

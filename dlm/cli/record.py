@@ -23,6 +23,7 @@ from dlm.table.copies.recording import Replay, frame, header, read
 from dlm.table.messages import key_of
 from dlm.table.names.history import Event, plain
 from dlm.types.history import LockEvent
+from dlm.types.locks import LockInfo
 from dlm.types.names import NO_NAMES, name_text
 from vsync.errors import NotConnected, RecordingError
 from vsync.helpers.files import MAX_RECORDING_MIB, open_private, read_file
@@ -166,5 +167,5 @@ def replay(file: Path, until: int | None, name: str | None, space_name: str, sta
 
 def _print_state(run: Replay, space: str) -> None:
     keys = run.table.keys.page(key_of(space, b""), b"", len(run.table.names))
-    found = [dlm.LockInfo._from_row(row) for key in keys if (row := local_row(run.table, key))]
+    found = [LockInfo._from_row(row) for key in keys if (row := local_row(run.table, key))]
     print_recorded_locks(found)

@@ -7,7 +7,7 @@ import inspect
 import threading
 from collections.abc import Callable, Coroutine, Iterable
 from concurrent.futures import Future
-from typing import Any, Protocol, Self
+from typing import Any, Protocol, Self, cast
 
 from vsync.client.group import Group
 from vsync.client.inbox import Inbox
@@ -134,7 +134,10 @@ class Replica(BaseReplica):
         super().__init__(name, Machine(apply, save, load), permissions, reconnect, version, snapshot)
         options = self._options()
         group = node.join(name, options.data, permissions=permissions)
-        redial = getattr(node, "_redial", None) or ThreadRedial(node, None, group._channel)
+        try:
+            redial = cast(Any, node)._redial
+        except AttributeError:  # a ``Node``
+            redial = ThreadRedial(node, None, group._channel)
         self._runtime = runtime = _ThreadRuntime()
         self._running = Driver(runtime, group, redial, options)
         runtime.spawn(self._driver.run())

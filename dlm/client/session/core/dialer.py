@@ -14,7 +14,7 @@ import stat
 import threading
 from abc import ABC, abstractmethod
 from collections.abc import Callable
-from typing import Generic, TypeVar
+from typing import Any, Generic, TypeVar
 
 from dlm.client.session import refusals
 from dlm.client.session.core.base_session import STOPPING, BaseSession, Changes
@@ -106,7 +106,7 @@ class Dialer(ABC, Generic[S]):
     def _news(self, session: S) -> None:
         """A session has begun or ended."""
 
-    def attach(self, node: object) -> None:
+    def attach(self, node: Any) -> None:
         """Note what the program has named: a URL, nothing, or a node of its own process."""
         if node is None or isinstance(node, str | os.PathLike):
             self.url = url_of(node) if url_of(node).startswith("vsync://") else ""
@@ -114,8 +114,9 @@ class Dialer(ABC, Generic[S]):
                 self._socket = "" if self.url else parse(url_of(node)).path
         else:
             self.moves = False
-            self.node_rejoins = getattr(node, "_rejoins", self.node_rejoins)
-            self._node_runs = getattr(node, "_is_running", bool)
+            self._node_runs = bool
+            with contextlib.suppress(AttributeError):  # only a ``vsync.Node`` has these
+                self.node_rejoins, self._node_runs = node._rejoins, node._is_running
 
     def state(self) -> tuple[str, str]:
         """Return ``offline``, ``open``, ``suspended`` or ``closed``, and the reason."""
