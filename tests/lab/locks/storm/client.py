@@ -321,7 +321,7 @@ class Worker:
                 else:
                     locks = _internal(dlm.Client, "over")(ipc.connect(url, name))
                 views = Views(locks) if self._spaces else None
-                self._session = Session(node, locks._session.channel, locks, views, self._moves)
+                self._session = Session(node, _internal(locks, "session").channel, locks, views, self._moves)
             except (NotConnected, dlm.NotConnected):
                 continue
             return
