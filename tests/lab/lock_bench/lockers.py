@@ -13,7 +13,6 @@ from concurrent.futures import Future
 from typing import Any, NamedTuple
 
 import dlm
-from dlm.protocol.modes import EX, NL
 from tests.lab.ring_bench.worker_processes import Handler, Workers
 from vsync.errors import VsyncError
 from vsync.helpers.clock import boot_us
@@ -100,13 +99,13 @@ class Holder:
         self._channel.call("dlm", "space_open", {"space": space}, WAIT_S)
         self._space = space
         self._h = 1
-        self.lock([PIN], NL)
+        self.lock([PIN], dlm.Mode.NL.value)
 
     def lock(self, names: Sequence[str], mode: int, shared: bool = False) -> None:
         """Lock all these names. ``shared``: new names become shared at once, if there is another ``Holder``."""
         under_way: deque[tuple[int, Future[Any]]] = deque()
         for start in range(0, len(names), BATCH):
-            rows = [(PIN, NL)] * shared + [(name, mode) for name in names[start : start + BATCH]]
+            rows = [(PIN, dlm.Mode.NL.value)] * shared + [(name, mode) for name in names[start : start + BATCH]]
             request = self._channel.start("dlm", "lock_all", {"h": self._h, "locks": rows, "space": self._space})
             under_way.append((self._h, request))
             self._h += len(rows)
@@ -119,7 +118,7 @@ class Holder:
         """Lock these names so that the locks outlast the session."""
         under_way: deque[Future[Any]] = deque()
         for name in names:
-            args = {"h": self._h, "name": name, "mode": EX, "persistent": True, "space": self._space}
+            args = {"h": self._h, "name": name, "mode": dlm.Mode.EX.value, "persistent": True, "space": self._space}
             under_way.append(self._channel.start("dlm", "lock", args))
             self._h += 1
             if len(under_way) == BATCH:
@@ -130,7 +129,7 @@ class Holder:
     def lock_kept(self, names: Sequence[str]) -> None:
         """Lock these names, and have the locks kept. Nobody will resume them."""
         first = self._h
-        self.lock(names, EX, shared=True)  # which is cheaper than a handover of each name
+        self.lock(names, dlm.Mode.EX.value, shared=True)  # which is cheaper than a handover of each name
         pins = range(first, self._h, BATCH + 1)
         under_way: deque[Future[Any]] = deque()
         for h in (h for h in range(first, self._h) if h not in pins):
@@ -142,9 +141,9 @@ class Holder:
 
     def fill(self, prefix: str, count: int) -> list[str]:
         """Lock so many names. Return the second half of them, which are shared."""
-        self.lock([f"{prefix}private/{n}" for n in range(count // 2)], EX)
+        self.lock([f"{prefix}private/{n}" for n in range(count // 2)], dlm.Mode.EX.value)
         shared = [f"{prefix}shared/{n}" for n in range(count - count // 2)]
-        self.lock(shared, EX, shared=True)
+        self.lock(shared, dlm.Mode.EX.value, shared=True)
         return shared
 
     def _granted(self, h: int, request: Future[Any], shared: bool) -> None:

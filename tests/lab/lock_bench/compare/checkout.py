@@ -51,7 +51,7 @@ def library_of(tree: Path) -> Iterator[None]:
     """Make the ``Workers`` that start in this block use the client library of ``tree``, until the block is left.
 
     All checkouts must run the same loads, but ``tree`` may have a lab of its own. So the workers import from a
-    directory that has only links to its two packages.
+    directory that has only links to its two packages. What workers import must therefore exist in both trees.
     """
     with tempfile.TemporaryDirectory(prefix="vsync-library-") as directory:
         Path(directory).chmod(0o755)  # a worker may become another user

@@ -22,7 +22,6 @@ from types import FrameType
 from typing import Any, NamedTuple
 
 import dlm
-from dlm.client.session.core.lock_record import WRITERS
 from tests.lab.locks.calls import BUSY, PASSING, Notebook, Result, Verb, What
 from tests.lab.locks.storm.losses import KEPT, MOVED
 from tests.lab.locks.storm.registers import (
@@ -226,7 +225,7 @@ class Grip:
     def use(self) -> None:
         """Read or write the register, as the mode allows."""
         mode = self.held.mode
-        if mode in WRITERS:
+        if mode in (dlm.Mode.PW, dlm.Mode.EX):
             self.open()
             self._dawdle()
             if self.still_held() or self._chance.random() < 0.5:  # a slow client writes before it notices the loss

@@ -6,11 +6,11 @@ import contextlib
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 
+from vsync import ClusterConfig, Peer
 from vsync.runtime.node import Node
 from vsync.service import Service
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.config import TransportConfig
-from vsync.types.views import ClusterConfig, Peer
 
 KEY = ClusterKey(bytes(range(32)))  #: the same in all processes
 

@@ -17,6 +17,7 @@ from tests.lab.ring_bench.ordering.embedded_ring import configs, joined
 from tests.lab.ring_bench.ordering.ring_load import WINDOWS
 from tests.lab.ring_bench.report.rows import Sample, sample
 from tests.lab.ring_bench.worker_processes import Handler, Job, Workers, cpu_s
+from vsync import ClusterConfig
 from vsync.client import client
 from vsync.client.events import Message
 from vsync.client.group import Group
@@ -24,7 +25,6 @@ from vsync.errors import Backpressure, NotConnected
 from vsync.helpers.clock import boot_us
 from vsync.testing.local_cluster import LocalCluster, free_ports
 from vsync.transport.config import TransportConfig
-from vsync.types.views import ClusterConfig
 
 GROUP = "bench"
 COUNT = 400  #: messages whose latency is measured

@@ -13,18 +13,22 @@ import time
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from statistics import median
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from tests.lab.ring_bench.ordering.embedded_ring import configs, joined
 from tests.lab.ring_bench.report.rows import Sample, sample
 from tests.lab.ring_bench.worker_processes import Handler, Workers
+from vsync import ClusterConfig
 from vsync.core.core import Core
 from vsync.errors import Backpressure
 from vsync.helpers.clock import boot_us
 from vsync.service import Service
 from vsync.testing.local_cluster import free_ports
 from vsync.transport.config import TransportConfig
-from vsync.types.views import ClusterConfig, Member
+
+if TYPE_CHECKING:  # workers import this module with the library of another checkout
+    from vsync.types.views import Member
+
 
 WINDOWS = {64: 1024, 1000: 512, 8000: 128}  #: messages under way, by their size
 LATENCY_S = 0.2

@@ -14,9 +14,9 @@ from typing import Any
 
 import dlm
 from tests.lab.ring_bench.worker_processes import Handler
+from vsync import ReplicatedDict
 from vsync.client import client
 from vsync.helpers.clock import boot_us
-from vsync.replicas.dictionary import ReplicatedDict
 
 KEYS = 1000  #: that are written again and again
 VALUE = bytes(64)
