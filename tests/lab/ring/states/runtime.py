@@ -34,6 +34,11 @@ class Task:
     def __init__(self, runtime: SimRuntime, flow: Coroutine[Any, Any, object]) -> None:
         self._runtime, self._flow = runtime, flow
         self._wait: _Wait | None = None
+        self._number = runtime.spawned = runtime.spawned + 1
+
+    def __hash__(self) -> int:
+        """A signal has its listeners in a set, whose order must not depend on addresses in memory."""
+        return self._number
 
     def advance(self) -> None:
         """Run until the flow waits again."""
@@ -46,7 +51,7 @@ class Task:
             del self._runtime.tasks[self]
             self._runtime.fail(failure)
         else:
-            wait.signal.listeners.add(self._check)
+            wait.signal.listeners.add(self)
             if wait.until is not None:
                 self._runtime.scheduler.at(wait.until, self._time_out, wait)
 
@@ -58,10 +63,10 @@ class Task:
 
     def _stop_waiting(self) -> None:
         if self._wait is not None:
-            self._wait.signal.listeners.discard(self._check)
+            self._wait.signal.listeners.discard(self)
             self._wait = None
 
-    def _check(self) -> None:
+    def __call__(self) -> None:
         if self._wait is not None and not self._runtime.is_halted and self._wait.ready():
             self.advance()
 
@@ -77,6 +82,7 @@ class SimRuntime(Runtime):
         self.open_replicas = set()
         self.scheduler = scheduler
         self.tasks: dict[Task, None] = {}
+        self.spawned = 0
         self.is_halted = False
         self._program = program
         self._is_drained = False  #: the last ``take`` has found no event, so no batch of messages is half read

@@ -33,6 +33,15 @@ def test_the_command_repeats_a_seed(capsys):
 
 
 @pytest.mark.long
+def test_a_seed_does_not_depend_on_addresses_in_memory():
+    """In this seed, several callers of one program wait for the same signal."""
+    traces = [[] for _ in range(8)]
+    for lines in traces:
+        run_seed(7, lines.append)
+    assert all(lines == traces[0] for lines in traces)
+
+
+@pytest.mark.long
 @pytest.mark.timeout(600)
 def test_further_seeds_break_no_rule_and_meet_all_that_matters():
     met = met_by([*range(6, 151), 173])  # the first that adds or removes a node
