@@ -11,7 +11,7 @@ from tests.released.old_program import old_program
 from tests.released.saved_tables import ENTRIES
 from tests.vsync.memory_nodes import Nodes
 from tests.vsync.replicas.files import CLUSTER, END, EPOCH, batch, position, record
-from vsync.replicas.importing import Snapshot, _marks, proven_tail, read
+from vsync.replicas.importing import Snapshot, _marks, proof_of, read
 
 FILES = [
     path
@@ -81,7 +81,7 @@ def judge(fields, record):
     recovery = Recovery(link, copy, origin)
     recovery.on_file(position.skipped)
     claim = recovery._proven_claim(Fields(cluster=sys.argv[2], **record))
-    return copy._marks().index(msgpack.unpackb(claim)[1]) if claim else None
+    return [copy._marks().index(msgpack.unpackb(claim)[1]), msgpack.unpackb(claim)[0]] if claim else None
 cases = msgpack.unpackb(open(sys.argv[1], "rb").read(), use_list=False)
 """
 
@@ -107,6 +107,10 @@ def test_the_proofs_are_those_of_the_last_release(old, tmp_path):
     (tmp_path / "cases").write_bytes(msgpack.packb(cases))
     with old_program(old, JUDGE, tmp_path / "cases", CLUSTER) as former:
         expected = former("[judge(*case) for case in cases]")
-    assert set(expected) == {None, 0, 1, 2}
-    for (copy, known), batches in zip(cases, expected, strict=True):
-        assert proven_tail(Snapshot("s", CLUSTER, False, copy), CLUSTER, known) == batches, (copy, known)
+    assert {proof and proof[0] for proof in expected} == {None, 0, 1, 2}
+    assert len({proof[1] for proof in expected if proof}) > 1
+    for (copy, known), proof in zip(cases, expected, strict=True):
+        assert proof_of(Snapshot("s", CLUSTER, False, copy), CLUSTER, known) == (proof and tuple(proof)), (
+            copy,
+            known,
+        )

@@ -18,7 +18,7 @@ import msgpack
 from vsync.errors import OutdatedMember, SnapshotError
 from vsync.helpers.shapes import COUNT, PAIR, either, unpacked
 from vsync.replicas.link import NOWHERE, Answer, Place, Rank
-from vsync.types.views import FILE_IDS
+from vsync.types.views import FILE_IDS, RingId
 
 # -- source ----------------------------------------------------------------------------------------------------
 # The files that ``snapshot`` names: one path, or a directory in which the workers of 0.6.0 had one each.
@@ -40,13 +40,14 @@ class Imported(NamedTuple):
     generation: str
 
     @classmethod
-    def of(cls, path: str, file: Snapshot, tail: int | None = None) -> Imported:
-        """Take so many batches of the tail, or all."""
+    def of(cls, path: str, file: Snapshot, proof: Proof | None = None) -> Imported:
+        """Take the proven batches of the tail. Without a proof, take all, and continue no generation."""
         assert file.position is not None
+        tail, generation = proof or (None, "")
         batches = [Batch(*batch) for batch in (*file.position.unsettled[3], *file.position.tail[:tail])]
         version = max([file.position.version, *(batch.version for batch in batches)])
         queued = [write for batch in batches for write in batch.writes]
-        return cls(path, file.rank, file.state, queued, version, file.position.generation)
+        return cls(path, file.rank, file.state, queued, version, generation)
 
 
 def order_of(rank: Rank, cluster: str) -> tuple[Any, ...]:
@@ -95,9 +96,9 @@ class Source:
         """Return a file that has all confirmed writes."""
         cluster, record = answer["cluster"], answer["record"]
         for path in self._newest_first(cluster):
-            file = None if proven_tail(self._heads[path], cluster, record) is None else self._whole(path)
-            if file is not None and (tail := proven_tail(file, cluster, record)) is not None:
-                return self._checked(Imported.of(path, file, tail))
+            file = None if proof_of(self._heads[path], cluster, record) is None else self._whole(path)
+            if file is not None and (proof := proof_of(file, cluster, record)) is not None:
+                return self._checked(Imported.of(path, file, proof))
         return None
 
     def best(self, cluster: str, is_wanted: Callable[[Rank], bool]) -> Imported | None:
@@ -172,8 +173,15 @@ def _id_of(path: str) -> int:
 _CLAIM = either((str, bytes), (str, bytes, int, int))  # generation, mark, and how far its verdicts reach
 
 
-def proven_tail(file: Snapshot, cluster: str, record: Answer) -> int | None:
-    """Return how many batches of the file's tail count, or ``None`` if it may lack writes."""
+class Proof(NamedTuple):
+    """A file has every confirmed write of this generation, if so many batches of its tail are applied."""
+
+    tail: int
+    generation: str
+
+
+def proof_of(file: Snapshot, cluster: str, record: Answer) -> Proof | None:
+    """Return ``None`` if the file may lack writes."""
     copy, epoch = file.position, tuple(record["epoch"])
     if copy is None or file.is_used or file.cluster != cluster or epoch == NOWHERE or record["last_write"] is None:
         return None
@@ -183,16 +191,20 @@ def proven_tail(file: Snapshot, cluster: str, record: Answer) -> int | None:
     if last_write[:2] > epoch[:2] or place_of(copy.seen)[:2] > epoch[:2]:
         return None
     if not copy.has_gap and max(epoch, tuple(record["last_claim"]))[:2] <= copy.epoch[:2]:
-        return len(copy.tail)  # it has followed the newest epoch to the end of its ring
+        return Proof(len(copy.tail), copy.generation)  # it has followed the newest epoch to the end of its ring
     is_settled = not copy.unsettled[2] and not any(Batch(*batch).writes for batch in copy.unsettled[3])
     if _has_seen(copy, last_write) or (is_settled and _has_seen(copy, record["last_change"])):
-        return 0
+        return Proof(0, copy.generation)
     try:  # nothing has changed since the newest epoch began, perhaps with an equal copy
-        shared = _marks(copy).index(unpacked(record["began_with"], _CLAIM)[1])
+        generation, mark, *_ = unpacked(record["began_with"], _CLAIM)
+        shared = _marks(copy).index(mark)
     except ValueError:
         return None
     may_lack_verdict = last_write > epoch
-    return shared if not may_lack_verdict or (is_settled and shared == 0) else None
+    if may_lack_verdict and not (is_settled and shared == 0):
+        return None
+    # The file's own generation may have had later writes, whose loss a ``resume`` accepted when this epoch began.
+    return Proof(shared, generation or f"{RingId(*epoch[:2])}:{epoch[2]}")
 
 
 def _has_seen(copy: Position, place: Sequence[int] | None) -> bool:

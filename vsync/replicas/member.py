@@ -251,7 +251,8 @@ class Member:
                 self.link.notices.append((logging.INFO, f"importing {name!r} from {file.path!r}"))
                 contents, version = partial(Contents, file.state, file.queued), file.version
             first = {"version": version, "since": answer["since"], "resumed": resumes, "imported": file is not None}
-            if file is not None and not resumes:  # it is proven to have all writes, so nothing has been lost
+            # Without ``resume``, the file has a proof. After a deletion of the name, it still begins another state.
+            if file is not None and not resumes and file.rank[1] > tuple(answer["cleared"]):
                 first["continues"] = file.generation
             self.upload = Upload(
                 self.link, self.applier, self._new_name(), _history_of(answer), contents, first, self._permissions

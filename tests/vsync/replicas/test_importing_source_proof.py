@@ -3,8 +3,8 @@
 import msgpack
 import pytest
 
-from tests.vsync.replicas.files import CLUSTER, END, EPOCH, batch, position, record
-from vsync.replicas.importing import Snapshot, _marks, proven_tail
+from tests.vsync.replicas.files import CLUSTER, END, EPOCH, batch, position, record, save
+from vsync.replicas.importing import Snapshot, Source, _marks, proof_of
 
 TAIL = [batch(21, b"x"), batch(22, b"y")]
 NEXT = 10, 1, 5
@@ -37,10 +37,19 @@ CASES = {
 @pytest.mark.parametrize("case", CASES)
 def test_how_much_of_the_tail_is_proven(case):
     copy, known, batches = CASES[case]
-    assert proven_tail(Snapshot("s", CLUSTER, False, copy), CLUSTER, known) == batches
+    proof = proof_of(Snapshot("s", CLUSTER, False, copy), CLUSTER, known)
+    assert (proof and proof.tail) == batches
 
 
 @pytest.mark.parametrize("change", [{"is_used": True}, {"cluster": "test/2"}, {"position": None}], ids=str)
 def test_a_used_foreign_or_empty_file_has_no_proof(change):
     file = Snapshot("s", CLUSTER, False, position(epoch=EPOCH))
-    assert [proven_tail(each, CLUSTER, record()) for each in (file, file._replace(**change))] == [0, None]
+    assert [proof_of(each, CLUSTER, record()) for each in (file, file._replace(**change))] == [(0, "1.9:10"), None]
+
+
+@pytest.mark.parametrize(("claimed", "generation"), [("1.9:10", "1.9:10"), ("1.a:2", "1.a:2"), ("", "1.a:5")])
+def test_a_file_from_before_a_resume_does_not_bring_its_generation_back(claimed, generation, tmp_path):
+    """The newest epoch began with an equal copy, perhaps after a program had accepted the loss of later writes."""
+    known = next_epoch(0) | {"began_with": msgpack.packb((claimed, _marks(position())[0]))}
+    file = Source(save(tmp_path / "file", position()), "s", 0).proven({"cluster": CLUSTER, "record": known})
+    assert file.generation == generation
