@@ -20,7 +20,7 @@ from dataclasses import replace
 from dlm.node.service import DlmService
 from vsync.core.core import Core
 from vsync.testing import SimCluster, quiet
-from vsync.types.timing import Timing
+from vsync.timing import Timing
 
 policy, keep, has_locks = json.loads(sys.argv[1])
 
