@@ -142,9 +142,15 @@ def test_b1_a_safe_send_raises_when_its_node_is_cut_off(tmp_path):
 
 
 @pytest.mark.parametrize("via", ["socket", "embedded"])
-def test_groups_and_watches_for_asyncio(node, via):
+def test_groups_and_watches_for_asyncio(node, via, monkeypatch):
+    starters, start = [], threading.Thread.start  # the node and the clients of earlier tests may start threads too
+
+    def note_starter(thread):
+        starters.append(threading.get_ident())
+        start(thread)
+
     async def main():
-        threads = threading.active_count()
+        monkeypatch.setattr(threading.Thread, "start", note_starter)
         async with vsync.AsyncClient(node.url if via == "socket" else node) as client:
             async with await client.watch("g") as watch, await client.join("g", "data") as group:
                 assert [(await watch.receive(WAIT)).members for _ in "12"] == [(), (group.me,)]
@@ -156,7 +162,7 @@ def test_groups_and_watches_for_asyncio(node, via):
                 for number in range(30):
                     await group.send(bytes([number]) * 100_000)
                 await group.send(b"last", order="safe", wait=True)
-                assert threading.active_count() <= threads
+                assert threading.get_ident() not in starters
             events = [event async for event in group]
             assert [event.data[0] for event in events[:30]] == list(range(30))
             assert (events[30].data, events[31].members) == (b"last", ())

@@ -129,7 +129,7 @@ def environment_faults() -> list[Finding]:
         f"the distributions {PREVIOUS_DISTRIBUTION} and {DISTRIBUTION} are both installed in {sys.prefix}; "
         "they own the same files, so uninstalling only one of them breaks the other"
     )
-    with_pip = sys.executable, "-m", "pip", "uninstall", "-y"
+    with_pip = sys.executable, "-P", "-m", "pip", "uninstall", "-y"
     with_uv = "uv", "pip", "uninstall", "--python", sys.executable  # its environments have no pip
     command = shlex.join([*(with_pip if find_spec("pip") else with_uv), PREVIOUS_DISTRIBUTION, DISTRIBUTION])
     return [with_remedy(warning("versions", "installed_twice", cause, command=command), Site())]
