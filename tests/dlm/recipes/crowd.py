@@ -47,7 +47,7 @@ class Traffic:
 
         monkeypatch.setattr(Session, "request", counted_request)
         monkeypatch.setattr(Window, "add", counted_add)
-        monkeypatch.setattr(Membership, "_on_push", counted_push)
+        monkeypatch.setattr(Membership, "on_push", counted_push)
 
     def count(self, verb):
         return self.verbs.count(verb)

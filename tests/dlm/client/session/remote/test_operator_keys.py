@@ -17,7 +17,7 @@ DAEMON_UID = os.getuid() or 998
 #: A ``sitecustomize.py``. The daemon takes itself for an ordinary user, also under root, and has a small quota.
 DISGUISE = f"""
 import os
-from vsync import limits
+from vsync.types import limits
 os.getuid = os.geteuid = lambda: {DAEMON_UID}
 limits.LOCKS = limits.Limit({limits.LOCKS.what!r}, 5, 100)
 """
