@@ -18,7 +18,7 @@ The path of a request for a lock. Most requests take the left branch at each for
       │                                 │ event via ordered_inputs   │
     LockNode._apply_plain             LockNode.ordered               │
       ├─────────────────────────────────┘                            │
-    Replica.apply ─▶ Table.apply ─▶ LockNode.outcomes              packing.lock or Resource.lock
+    Replica.apply ─▶ Table.apply ─▶ LockNode.outcomes              packing.lock_thin or Resource.lock
       ├──────────────────────────────────────────────────────────────┘
     Replies.outcome
       ├──────────────────────────────────────────────────────────────┐ nothing to wait for

@@ -292,7 +292,7 @@ def _waiting(rows: object) -> Sequence[Mapping[str, Any]] | None:
     return rows if all(isinstance(row, Mapping) and {"text", "remedy"} <= row.keys() for row in rows) else None
 
 
-# -- render facts ----------------------------------------------------------------------------------------------
+# -- facts -----------------------------------------------------------------------------------------------------
 # The facts of all nodes as text for people: a table, a matrix, and a line for each thing that is wrong.
 
 Row = Mapping[str, Any]

@@ -48,7 +48,7 @@ class Part(NamedTuple):
 
 StateFrame = Question | Answer | Fetch | Part
 _KINDS = Question, Answer, Fetch, Part
-_FIELDS = (COUNT,), PAIR, (bytes, COUNT, COUNT), (bytes, COUNT, COUNT, COUNT, COUNT, bytes)
+_STATE_FIELDS = (COUNT,), PAIR, (bytes, COUNT, COUNT), (bytes, COUNT, COUNT, COUNT, COUNT, bytes)
 _HEAD = (PAIR, range(len(_KINDS)), tuple)
 
 
@@ -63,7 +63,7 @@ def decode_state_frame(frame: bytes) -> tuple[tuple[int, int], StateFrame]:
         view, kind, fields = unpacked(frame[HEADER_SIZE:], _HEAD)
     except Exception as error:  # noqa: BLE001 - whatever a peer's bytes do to the decoder
         raise FrameError(f"bad frame about states: {error!r}") from None
-    if not fits(fields, _FIELDS[kind]):
+    if not fits(fields, _STATE_FIELDS[kind]):
         raise FrameError("bad frame about states: its fields are wrong")
     return view, _KINDS[kind](*fields)
 

@@ -141,7 +141,7 @@ class ChildJob:
 # The guard has a process group of its own, and blocks the signals that ``dlm run`` passes on. So neither Ctrl-C nor
 # a signal for the command ends it. It also has another name, so that a ``pkill`` for ``dlm run`` does not hit it.
 #
-# This module is the side of ``dlm run``; ``dlm.cli.run.guard_process`` is that of the guard.
+# This section is the side of ``dlm run``; ``dlm.cli.run.guard_process`` is that of the guard.
 
 
 class Guard:

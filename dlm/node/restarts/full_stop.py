@@ -158,7 +158,7 @@ class FullStop:
 
 
 # -- pause -----------------------------------------------------------------------------------------------------
-# Decides when the clients of a paused node have had their locks kept (``full_stop``).
+# Decides when the clients of a paused node have had their locks kept.
 #
 # The node itself does not stop, so its clients hear the phase ``draining``. Every release of the library keeps its
 # locks in that phase, but none reports when it is done. The node therefore looks at the handles. Some can never be

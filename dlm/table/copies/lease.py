@@ -318,19 +318,19 @@ class Lease:
 # that time.
 
 REMOTE_ASIDE = 0x300 | TAG
-_BYTES = 4  # a lease is an hour at most
-WHY = "remote clients of a node may still hold locks"
+_REMOTE_BYTES = 4  # a lease is an hour at most
+_REMOTE_WHY = "remote clients of a node may still hold locks"
 
 
-def report(lease: Lease, now: int) -> dict[int, bytes]:
+def remote_report(lease: Lease, now: int) -> dict[int, bytes]:
     """Return the aside of a node that serves remote clients."""
-    rest = min(max(lease.ever_given_until - now, 0), (1 << 8 * _BYTES) - 1)
-    return {REMOTE_ASIDE: rest.to_bytes(_BYTES, "big")}
+    rest = min(max(lease.ever_given_until - now, 0), (1 << 8 * _REMOTE_BYTES) - 1)
+    return {REMOTE_ASIDE: rest.to_bytes(_REMOTE_BYTES, "big")}
 
 
 def wait_for_remote(lease: Lease, view: View, decision: ViewDecision, now: int) -> None:
     """A regular view has come: begin the grace period for the remote clients whose locks it ends."""
     for node, entry in sorted(view.entries.items()):
-        rest = int.from_bytes(entry.announcements.get(REMOTE_ASIDE, b"")[:_BYTES], "big")
+        rest = int.from_bytes(entry.announcements.get(REMOTE_ASIDE, b"")[:_REMOTE_BYTES], "big")
         if rest and not (view.primary and node in decision.continuing):
-            lease.wait_for_all(now + stretched(rest), now, WHY)
+            lease.wait_for_all(now + stretched(rest), now, _REMOTE_WHY)

@@ -34,7 +34,7 @@ def general_ways(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("dlm.node.locks.replies.nothing_waits", lambda _: False)
     monkeypatch.setattr("dlm.table.table._FAST_PATHS", {})
     monkeypatch.setattr("dlm.table.grants.resource.PLAIN_FLAGS", ())
-    monkeypatch.setattr("dlm.table.names.packing.unlock", lambda *_: False)
+    monkeypatch.setattr("dlm.table.names.packing.unlock_thin", lambda *_: False)
 
 
 def often_plain(bus: Bus, rng: random.Random, node: Node) -> None:

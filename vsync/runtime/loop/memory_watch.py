@@ -29,7 +29,7 @@ def cpu_share(process: Path = SELF) -> float:
         for version, folders in cgroups(process, "cpu"):
             names = ("cpu.cfs_quota_us", "cpu.cfs_period_us") if version == 1 else ("cpu.max",)
             for folder in folders:
-                text = " ".join(read(folder / name) for name in names)
+                text = " ".join(_text_of(folder / name) for name in names)
                 if found := re.fullmatch(r"([1-9]\d*)\s+([1-9]\d*)\s*", text):
                     shares.append(int(found[1]) / int(found[2]))
     return min(shares)
@@ -37,12 +37,12 @@ def cpu_share(process: Path = SELF) -> float:
 
 def cgroups(process: Path, controller: str) -> Iterator[tuple[int, list[Path]]]:
     """Yield the version of each mounted hierarchy, and the folders of the process's cgroup and its ancestors."""
-    groups = read(process / "cgroup")
+    groups = _text_of(process / "cgroup")
     own = {
         1: re.search(rf"(?m)^\d+:(?:[^:\n]*,)?{controller}(?:,[^:\n]*)?:(/.*)$", groups),
         2: re.search(r"(?m)^0::(/.*)$", groups),
     }
-    mounts = (line for line in read(process / "mountinfo").splitlines() if " - cgroup" in line)
+    mounts = (line for line in _text_of(process / "mountinfo").splitlines() if " - cgroup" in line)
     for fields in map(str.split, mounts):
         version = 2 if "cgroup2" in fields[-3:-1] else 1
         group = own[version]
@@ -57,7 +57,7 @@ def _unescaped(field: str) -> str:
     return re.sub(r"\\([0-7]{3})", lambda digits: chr(int(digits[1], 8)), field)
 
 
-def read(path: Path) -> str:
+def _text_of(path: Path) -> str:
     """Return the text of a file, or nothing if this kernel or user does not have it."""
     try:
         return os.fsdecode(path.read_bytes())
@@ -108,18 +108,18 @@ class MemoryWatch:
 
 def used_by(process: Path) -> int:
     """Return the bytes of a process that no file backs. Swapped ones count, or they would hide its growth."""
-    sizes = dict(re.findall(r"(?m)^(\w+):\s+(\d+) kB$", read(process / "status")))
+    sizes = dict(re.findall(r"(?m)^(\w+):\s+(\d+) kB$", _text_of(process / "status")))
     return 1024 * (int(sizes.get("RssAnon", sizes.get("VmRSS", 0))) + int(sizes.get("VmSwap", 0)))
 
 
 def limit_of(process: Path) -> int:
     """Return the lowest limit of a process's cgroup, its ancestors and its host; 0 if none can be read."""
-    total = re.findall(r"(?m)^MemTotal:\s+(\d+) kB$", read(process.parent / "meminfo"))
+    total = re.findall(r"(?m)^MemTotal:\s+(\d+) kB$", _text_of(process.parent / "meminfo"))
     found = [str(1024 * int(each)) for each in total]
     for version, folders in cgroups(process, "memory"):
         if version == 1:  # this includes the ancestors that a container does not see
-            found += re.findall(r"(?m)^hierarchical_memory_limit (\d+)$", read(folders[0] / "memory.stat"))
+            found += re.findall(r"(?m)^hierarchical_memory_limit (\d+)$", _text_of(folders[0] / "memory.stat"))
         # Above ``memory.high`` the kernel throttles the daemon, which then drops out of the ring.
         names = ("memory.limit_in_bytes",) if version == 1 else ("memory.max", "memory.high")
-        found += [read(folder / name).strip() for folder in folders for name in names]
+        found += [_text_of(folder / name).strip() for folder in folders for name in names]
     return min((int(text) for text in found if text.isdecimal() and 0 < int(text) < _UNLIMITED), default=0)
