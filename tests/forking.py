@@ -191,7 +191,10 @@ def preload():
     importlib.metadata.entry_points = functools.cache(importlib.metadata.entry_points)
     importlib.metadata.entry_points(group="vsync.services")
     names = ["vsync.daemon", "dlm.plugin", "dlm.node.service", "rich.console", "rich.table", "encodings.idna"]
+    root = Path(importlib.import_module("vsync").__file__).parents[1]
     for package in PRELOADED_PACKAGES:
+        if not root.joinpath(*package.split(".")).is_dir():  # the last release has another layout
+            continue
         path = importlib.import_module(package).__path__
         names += [module.name for module in pkgutil.walk_packages(path, f"{package}.")]
     for name in names:
