@@ -19,15 +19,14 @@ from dlm.monitoring.one_lock import (
     who,
 )
 from dlm.monitoring.wait_graph import wait_graph
+from dlm.protocol.permits import MAX_PERMITS, permits_of
 from dlm.types.recipe_names import (
-    MAX_PERMITS,
     SEMAPHORE,
     SUFFIXES,
     gate_of,
     in_recipe_terms,
     is_pin,
     is_standby,
-    permits_of,
     pinned_for,
     recipe_of,
 )

@@ -5,9 +5,8 @@ from __future__ import annotations
 from struct import Struct
 from typing import NamedTuple
 
-from dlm.types.recipe_names import MAX_PERMITS, SEMAPHORE_MARK, permits_of
-
-__all__ = ["CALLER", "FORMER_RECIPE", "MAX_PERMITS", "MISMATCH", "PART_OF_PERMIT", "Size", "permit_name"]
+MAX_PERMITS = 1024
+SEMAPHORE_MARK = b"sem1"  #: begins the value block of a gate
 
 #: Refusals: the request must be made as in release 0.6.0; the semaphore is in use with another size.
 FORMER_RECIPE, MISMATCH = "former_recipe", "mismatch"
@@ -23,6 +22,11 @@ _SIZES = 2 * MAX_PERMITS
 def permit_name(gate: bytes, number: int) -> bytes:
     """Return the name of the lock that is a permit."""
     return b"%b/%d" % (gate, number)
+
+
+def permits_of(value: bytes) -> int | None:
+    """Return the number of permits from the value block of a gate. A resizable semaphore records none."""
+    return int.from_bytes(value[4:], "big") if len(value) == 8 else None
 
 
 class Size(NamedTuple):

@@ -28,14 +28,14 @@ from dlm.client.session.requests import LockRequest
 from dlm.client.session.session import Session
 from dlm.client.session.with_blocks import Block
 from dlm.errors import InvalidRequest, LockTimeout
-from dlm.protocol.permits import FORMER_RECIPE, MAX_PERMITS, MISMATCH
+from dlm.protocol.permits import FORMER_RECIPE, MAX_PERMITS, MISMATCH, permits_of
 from dlm.recipes.copying import Portable
 from dlm.recipes.former_semaphore import FormerRecipe
 from dlm.recipes.lock_object import none_if_taken
 from dlm.recipes.mistakes import ExplainsMissing, NoDecorator, needs_client
 from dlm.types.locks import LockInfo, Mode
 from dlm.types.names import name_text
-from dlm.types.recipe_names import gate_of, permits_of
+from dlm.types.recipe_names import gate_of
 from vsync.errors import RequestFailed
 
 

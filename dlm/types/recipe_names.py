@@ -12,13 +12,13 @@ from collections.abc import Iterable, Mapping
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from dlm.protocol.permits import SEMAPHORE_MARK
+
 if TYPE_CHECKING:
     from dlm.types.status import NameRow, Wait
 
 ELECTION, SEMAPHORE = "election", "semaphore"
 SUFFIXES = {ELECTION: b"/leader", SEMAPHORE: b"/permits"}
-MAX_PERMITS = 1024
-SEMAPHORE_MARK = b"sem1"  #: begins the value block of a gate
 #: Of the NL lock that keeps a gate while a permit is taken. It has no node, and is above the session of a pin.
 ANCHOR_SESSION = 1 << 34
 _ANNOUNCEMENT_SIZE = 20  #: the bytes of term, node and session that a leader writes before its identity
@@ -44,11 +44,6 @@ def gate_of(name: bytes) -> bytes | None:
     """Return the name of the gate, if ``name`` has the form of a permit."""
     found = _PERMIT.fullmatch(name)
     return found[1] if found else None
-
-
-def permits_of(value: bytes) -> int | None:
-    """Return the number of permits from the value block of a gate. A resizable semaphore records none."""
-    return int.from_bytes(value[4:], "big") if len(value) == 8 else None
 
 
 def is_standby(wait: Wait) -> bool:

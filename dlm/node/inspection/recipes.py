@@ -6,11 +6,12 @@ from collections.abc import Iterator
 
 from dlm.node.inspection.listing import look
 from dlm.protocol.modes import EX
+from dlm.protocol.permits import MAX_PERMITS
 from dlm.table.grants.lock import Lock
 from dlm.table.grants.resource import Resource
 from dlm.table.messages import key_of, split_key
 from dlm.table.table import Table
-from dlm.types.recipe_names import ELECTION, MAX_PERMITS, SEMAPHORE, SUFFIXES, gate_of, recipe_of
+from dlm.types.recipe_names import ELECTION, SEMAPHORE, SUFFIXES, gate_of, recipe_of
 
 
 def recipe_at(table: Table, resource: Resource) -> tuple[str, bytes] | None:
