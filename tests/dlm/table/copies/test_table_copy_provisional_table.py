@@ -222,7 +222,7 @@ def resume(stage, secret, space="default"):
 
     async def flow():
         client = await program.client.space(space, create=False)
-        return await client.call("resume", {"space": space, "name": b"r", "h": 100, "secret": secret, "move": 1})
+        return await client._call("resume", {"space": space, "name": b"r", "h": 100, "secret": secret, "move": 1})
 
     return stage.begin(program, flow)
 
