@@ -252,6 +252,9 @@ def broken_metrics(metrics, text):
 @pytest.mark.timing
 def test_the_metrics(env, tmp_path):
     with exporter(env["VSYNC_URL"], jobs=["nightly"]) as port, exporter(f"unix://{tmp_path}/none") as orphan:
+        # A node is ready before it knows its peers' clocks and round trips, and what is unknown has no sample.
+        becomes(lambda: "vsync_clock_offset_seconds" in get(port, "/metrics")[1], True)
+        becomes(lambda: "vsync_link_round_trip_seconds" in get(port, "/metrics")[1], True)
         becomes(lambda: get(port, "/readyz"), (200, "ok\n"))
         text = get(port, "/metrics")[1] + get(orphan, "/metrics")[1]
     check(broken_metrics(DOCUMENTED["metrics"], text))
