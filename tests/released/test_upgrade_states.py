@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+import threading
 
 import pytest
 
@@ -12,7 +13,7 @@ from tests.released.obstacles import waits
 from tests.released.old_program import Raised, old_program
 from tests.vsync.replicas.programs import Log
 from tests.waiting import until
-from vsync.replicas.importing import read
+from vsync.replicas.importing import Source, read
 
 pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing, pytest.mark.timeout(300)]
 
@@ -139,6 +140,51 @@ def test_a_proven_import_keeps_the_generation_until_a_resume(fresh, old, today, 
         state.resume(timeout=WAIT_S)
         assert state.copy(timeout=WAIT_S) == {"x": 1}
         assert state.generation not in ("", generation)
+
+
+@pytest.fixture
+def overtaken(fresh, old, today, former, monkeypatch):
+    """A member has a proof, but is still reading its file. Another one has imported the state, and has written."""
+    start(fresh, old)
+    former("at('a', 's', 'slow').set('x', 1, timeout=T), at('b', 's', 'fast').copy(timeout=T), close()")
+    roll(fresh, today)
+    has_proof, may_continue, proven = threading.Event(), threading.Event(), Source.proven
+
+    def read_slowly(source, answer):
+        file = proven(source, answer)
+        if file is not None and file.path.endswith("slow"):
+            has_proof.set()
+            may_continue.wait(4 * WAIT_S)
+        return file
+
+    monkeypatch.setattr(Source, "proven", read_slowly)
+    with opened(fresh, "a", "s", "slow") as slow:
+        assert has_proof.wait(WAIT_S)
+        with opened(fresh, "b", "s", "fast") as fast:
+            fast.set("x", 2, timeout=WAIT_S)
+        yield slow, may_continue.set, fast.generation
+
+
+def test_a_slow_importer_does_not_bring_a_deleted_state_back(fresh, today, overtaken):
+    slow, finish_reading, generation = overtaken
+    assert states(fresh, today, "delete", "s")["existed"]
+    finish_reading()
+    assert slow.copy(timeout=WAIT_S) == {}
+    assert slow.generation != generation
+
+
+def test_a_slow_importer_does_not_hide_the_loss_of_the_stored_state(fresh, today, overtaken):
+    slow, finish_reading, generation = overtaken
+    fresh.crash()
+    for file in fresh.folder.glob("*.state/states.db*"):
+        file.unlink()
+    start(fresh, today)
+    finish_reading()
+    with pytest.raises(vsync.StateLost):
+        slow.copy(timeout=WAIT_S)
+    slow.resume(timeout=WAIT_S)
+    assert slow.copy(timeout=WAIT_S) == {"x": 1}
+    assert slow.generation != generation
 
 
 def test_an_old_program_keeps_its_state_while_new_calls_wait_and_name_the_obstacle(fresh, old, today, former):

@@ -206,7 +206,9 @@ class Member:
         if (upload := self.upload) is not None:
             first = upload.first
             may_continue = is_intact or (first and (first["resumed"] or first["imported"] or not answer["lost"]))
-            if not may_continue or upload.history != _history_of(answer):
+            # A deletion or a loss ends only a claimed upload. Until then, the file needs a proof from each answer.
+            needs_proof = first and first["imported"] and not first["resumed"] and not upload.is_claimed
+            if not may_continue or needs_proof or upload.history != _history_of(answer):
                 self.upload = None
                 self.outbox.saved(RequestFailed("overtaken"))
         if is_intact:

@@ -42,6 +42,11 @@ class Upload:
         self._piece = b""  # the one that is being sent
         self._base = self._count = self._extra = 0
 
+    @property
+    def is_claimed(self) -> bool:
+        """True once the nodes have confirmed the claim."""
+        return self._claimed_at is not None
+
     def act(self) -> None:
         """Take the next step."""
         if self.is_over or not self._asker.is_free():
