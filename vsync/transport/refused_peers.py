@@ -2,6 +2,10 @@
 
 The two transports ignore each other's frames. So a ``zmq`` node sends a datagram to a peer that it cannot reach,
 and a ``udp`` node answers it. These two datagrams are not authenticated; they cause nothing but a warning.
+
+The log event is ``peer_refused`` with ``zmq``, and ``datagram_refused`` otherwise. It means that the keys do not
+match, that only one side has a key, that the transports differ, or that the sender is not vsync. If only the name
+of the cluster differs, the ring logs ``bad_frame`` instead.
 """
 
 from __future__ import annotations

@@ -3,6 +3,15 @@
 Names and addresses may appear late, and may change. So whatever does not work is tried again, and a link that
 works is left alone. A node does not send over a link on which it cannot listen: a node that is heard but hears
 nothing would break the ring of the others again and again.
+
+Each of these problems is logged when it begins, and the status has it in ``transport.warnings`` while it lasts.
+``vsyncd --check-config`` reports the first two.
+
+* ``host_unknown``: a name is unknown, or the name server does not answer.
+* ``host_is_loopback``: a name resolves to a loopback address, while other nodes' addresses do not. Debian's line
+  ``127.0.1.1 node1`` in ``/etc/hosts`` causes this. A correction takes effect without a restart.
+* ``not_listening``: the host does not have the node's own address, or the port is in use.
+* ``no_route``: the node cannot open a socket to this address.
 """
 
 from __future__ import annotations

@@ -10,6 +10,9 @@ A path has one direction, and follows the link that TCP uses. It opens in two ro
 
 Any datagram of an unknown session counts as a knock, so the path recovers by itself after a restart or a change of
 the cluster key.
+
+The log has ``direct_path_lossy`` or ``direct_path_slow`` when a path is suspended. The counter ``frames_direct``
+has the frames that this node has sent on direct paths. The ring recovers those that were lost before a path closed.
 """
 
 from __future__ import annotations

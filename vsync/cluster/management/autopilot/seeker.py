@@ -459,7 +459,8 @@ def _version(seed: Running) -> int:
 #
 # Node lists form one chain, and a node that has left it never returns with the same identity. So a later list
 # without the node proves its removal. An override can branch the chain, and then each side may have removed the
-# other. Neither version is newer in that case: only the operator knows which side is right.
+# other. Neither version is newer in that case: only the operator knows which side is right. A cluster that was
+# restored from a backup has a different id, so its lists are never newer either.
 
 
 def is_newer(seed: Running, stored: StoredNode) -> bool:
