@@ -19,10 +19,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from dlm.protocol.modes import NOQUEUE
-from dlm.table.grants import resource as blocking
-from dlm.table.grants import resource as cached_locks
 from dlm.table.grants.lock import Effect, EffectKind, Key, Lock, LockEffects, State, Step
-from dlm.table.grants.resource import Resource
+from dlm.table.grants.resource import Resource, blocked_only_by_cached, notify_for_queued
 from dlm.table.messages import Kind, Op
 from dlm.table.names.directory import Placement
 from dlm.table.state import TableState
@@ -53,7 +51,7 @@ def enter(table: TableState, entering: list[Part], out: LockEffects) -> bool:
         settle(table, resource.name, out)
     for resource, lock in entering:
         if lock.multilock and lock.key in resource.locks:
-            blocking.notify_for_queued(resource, lock, out)
+            notify_for_queued(resource, lock, out)
     return True
 
 
@@ -140,9 +138,7 @@ def _hopeless(table: TableState, key: bytes) -> Lock | None:
         resource.waiting if resource is not None and resource.queued_noqueue and resource.queued_multilock else ()
     ):
         found = parts(table, key, lock) if lock.multilock and lock.flags & NOQUEUE else None
-        if found and not all(
-            _is_next(where, part) or cached_locks.blocked_only_by_cached(where, part) for where, part in found
-        ):
+        if found and not all(_is_next(where, part) or blocked_only_by_cached(where, part) for where, part in found):
             return lock
     return None
 

@@ -21,10 +21,8 @@ from dlm.protocol.modes import (
     PERSISTENT,
     QUECVT,
 )
-from dlm.table.grants import resource as blocking
-from dlm.table.grants import resource as cached_locks
 from dlm.table.grants.lock import UNITS, Effect, EffectKind, Key, Lock, LockEffects, State, Step
-from dlm.table.grants.resource import Resource
+from dlm.table.grants.resource import Resource, blocked_only_by_cached, notify_for_queued, notify_for_refused
 
 
 def convert(
@@ -46,14 +44,14 @@ def convert(
         resource.scan(out)
         return
     rival = None if flags & NOQUEUE else _conflicting_converter(resource, lock)
-    if (flags & NOQUEUE and not cached_locks.blocked_only_by_cached(resource, lock)) or (
+    if (flags & NOQUEUE and not blocked_only_by_cached(resource, lock)) or (
         rival is not None and not _demote(resource, lock)
     ):
         cycle = () if rival is None else (Step.of(resource.name, lock), Step.of(resource.name, rival))
         out.append(Effect(EffectKind.REFUSED, key, code := "deadlock" if cycle else "again", cycle=cycle))
         resource.context.history.asked(resource, lock, "refused", code)
         if flags & NOQUEUE:
-            blocking.notify_for_refused(resource, lock, out)
+            notify_for_refused(resource, lock, out)
         lock.asked, lock.flags, lock.value = before
         return
     lock.since = now
@@ -61,7 +59,7 @@ def convert(
     if rival is not None:
         resource.scan(out)  # somebody holds less than before
     else:
-        blocking.notify_for_queued(resource, lock, out)
+        notify_for_queued(resource, lock, out)
 
 
 def _conflicting_converter(resource: Resource, lock: Lock) -> Lock | None:
