@@ -59,10 +59,6 @@ class Blocker(Row):
 
     _keys: ClassVar[Mapping[str, str]] = {"party": WHOLE_ROW}
 
-    def _lines(self, indent: int) -> Iterator[str]:
-        """For people."""
-        return _Tree(NO_NAMES).blocker(self, indent)
-
 
 @frozen_row
 class Wait(Row):
@@ -86,10 +82,6 @@ class Wait(Row):
     def hidden(self) -> bool:
         """Whether the request is in a lockspace that the caller may not open. If so, all fields are empty."""
         return not self.party.name
-
-    def _lines(self, indent: int = 0) -> Iterator[str]:
-        """For people."""
-        return _Tree(NO_NAMES).wait(self, indent)
 
 
 @frozen_row

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 __all__ = [
     "LOOKUP_HELPERS", "LOOP_GETTER", "THREAD_CONTEXT", "GeneratorManager", "NativeRLock", "actions_of",
-    "call_after_joining_threads", "from_c", "get_frame", "has_gil", "has_tls_state", "is_last_turn",
+    "call_after_joining_threads", "from_c", "get_frame", "has_gil", "has_tls_state",
     "loop_or_none", "plain_signal", "referenced_context", "running_code", "sha256", "starting_threads",
     "tls_write_of", "without_truststore",
 ]  # fmt: skip
@@ -79,15 +79,6 @@ else:
         if name != "loop_or_none":
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
         return getattr(import_module("asyncio"), LOOP_GETTER)
-
-
-def is_last_turn(loop: object) -> bool:
-    """True if this event loop stops before it would run a new callback.
-
-    Why: the exception of a SIGTERM handler is deferred to the next turn, so there must be one.
-    If it breaks: an exit that is requested in the last turn waits until the loop runs again, or is lost.
-    """
-    return getattr(loop, "_stopping", False)
 
 
 def referenced_context(referrer: object) -> Context | None:

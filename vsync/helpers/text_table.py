@@ -98,11 +98,6 @@ def _print_on_terminal(columns: Sequence[Column]) -> None:
     print("\n".join([titles, *rest]))
 
 
-def plain(columns: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
-    """The whole table, columns two blanks apart."""
-    return "\n".join(lines(_columns(columns, rows, (), True)))
-
-
 def _columns(
     titles: Sequence[str], rows: Sequence[Sequence[str]], wrap: Sequence[str], right: bool
 ) -> list[Column]:

@@ -11,13 +11,10 @@ from dlm.client.session.flows import Flow
 from dlm.client.session.handle import LockHandle
 from dlm.client.session.handle_group import LockHandles
 from dlm.errors import LockLost, NotHeld
-from dlm.types.locks import Mode
 from vsync.client.statements import ForTasks
 
 #: Called with the handle and the reason, or without arguments. It may be a coroutine function.
 OnLost = Callable[["AsyncHeld", str], object] | Callable[[], object]
-#: Likewise, with the mode that another client asks for.
-OnBlocking = Callable[["AsyncHeld", Mode], object] | Callable[[], object]
 
 
 class AsyncLoss(LossBase):

@@ -12,12 +12,9 @@ from dlm.client.session.handle import LockHandle
 from dlm.client.session.handle_group import LockHandles
 from dlm.client.session.with_blocks import Block, Entry
 from dlm.errors import LockLost, NotHeld
-from dlm.types.locks import Mode
 
 #: Called with the handle and the reason, or without arguments.
 OnLost = Callable[["Held", str], object] | Callable[[], object]
-#: Likewise, with the mode that another client asks for.
-OnBlocking = Callable[["Held", Mode], object] | Callable[[], object]
 
 
 class Loss(LossBase):

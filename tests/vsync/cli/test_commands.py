@@ -17,7 +17,6 @@ from tests.vsync.cli.nodes import CONFIG, bootstrap, start
 from vsync.cli import render, run
 from vsync.client.events import ClusterView, NodeLife
 from vsync.client.probe import Trouble, probe
-from vsync.helpers.text_table import plain
 from vsync.ipc.listener import listen
 
 
@@ -253,4 +252,5 @@ def test_a_table_in_a_log_is_ascii_and_names_cannot_move_the_cursor(capsys: pyte
 
     show(("ID", "NAME"), [(1, "evil\x1b[2J"), (20, None)])
     assert capsys.readouterr().out == "ID  NAME\n 1  evil\\x1b[2J\n20  -\n"
-    assert plain(("A",), []) == "A"
+    show(("A",), [])
+    assert capsys.readouterr().out == "A\n"
