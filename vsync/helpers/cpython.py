@@ -35,15 +35,17 @@ __all__ = [
 # If it breaks: importing the client fails. If frames, code objects or reference counts only behave differently:
 #
 # - dlm/client/session/with_blocks.py and dlm/client/aio/lock.py pair ``__exit__`` with the ``__enter__`` of the
-# same frame. Otherwise   they release by caller, and a signal handler that raises at the start of ``__exit__``
-# leaves the lock held. In   dlm/client/session/transaction.py, it leaves the transaction open. -
-# dlm/client/session/owners/surroundings.py and dlm/recipes/lock_object.py find the generator, job or task that owns
-# a   lock. Otherwise reentrant locks and releases confuse callers in one process, and warnings name the wrong line.
+#   same frame. Otherwise they release by caller, and a signal handler that raises at the start of ``__exit__``
+#   leaves the lock held. In dlm/client/session/transaction.py, it leaves the transaction open.
+# - dlm/client/session/owners/surroundings.py and dlm/recipes/lock_object.py find the generator, job or task that
+#   owns a lock. Otherwise reentrant locks and releases confuse callers in one process, and warnings name the wrong
+#   line.
 # - dlm/recipes/deferred_bodies.py finds a body that would run after its lock is released, which
-# dlm/recipes/synchronized.py and dlm/recipes/once.py report. Otherwise that mistake goes unnoticed. -
-# dlm/client/session/callbacks.py counts a callback's parameters cheaply. Otherwise it uses ``inspect.signature``. -
-# vsync/replicas/driver/succession.py recognizes a callback that was made again from the same code. Otherwise   it
-# counts as a different callback. - vsync/ipc/remote/shared_tls.py recognizes its own write; see ``running_code``.
+#   dlm/recipes/synchronized.py and dlm/recipes/once.py report. Otherwise that mistake goes unnoticed.
+# - dlm/client/session/callbacks.py counts a callback's parameters cheaply. Otherwise it uses ``inspect.signature``.
+# - vsync/replicas/driver/succession.py recognizes a callback that was made again from the same code. Otherwise it
+#   counts as a different callback.
+# - vsync/ipc/remote/shared_tls.py recognizes its own write; see ``running_code``.
 get_frame = sys._getframe
 
 # Why: since Python 3.15, the exit stacks look ``__exit__`` up through these functions, as ``with`` does.
