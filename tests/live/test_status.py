@@ -29,6 +29,7 @@ def says(capsys, cluster, name, *wanted, no_more=()):
         text = "".join(capsys.readouterr())
         return all(words in text for words in wanted) and not any(words in text for words in no_more)
 
+    capsys.readouterr()  # an earlier command may have printed the same words
     until(there, f"{name} says {wanted} and not {no_more}")
 
 
