@@ -98,11 +98,12 @@ def partition(scene, holder, name):
     """Cut node a off until it has had no lease for longer than the timeout. Return the rival.
 
     The node then refuses old requests with an ``asked`` in the future. The delay makes all requests old, however
-    often the client asks.
+    often the client asks. It must exceed the lease by the client's interval, or the last old request may have been
+    answered before the node is overdue.
     """
     cut_at = boot_us()
     scene.cluster.network.split(["a", "bc"])
-    scene.cable.delay_s = LEASE_US / 1e6
+    scene.cable.delay_s = 1.5 * LEASE_US / 1e6
     rival = Rival(scene.locks, name)
     holder.wait(name, after=cut_at + LEASE_US + TIMEOUT_US + LEASE_US // 2)
     return rival
