@@ -107,7 +107,7 @@ class Vitals:
             self._paused_at = boot_us()
         if (view := self._core.view) is not self._view and view is not None:
             self._view = view
-            self._exchange.members = {member.node: member.incarnation for member in view.members}
+            self._exchange.installed({member.node: member.incarnation for member in view.members})
             self._tell_soon()
 
     def memory_measured(self, post: Callable[[Callable[[], None]], None], used: int, limit: int) -> None:

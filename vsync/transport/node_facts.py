@@ -113,6 +113,14 @@ class FactExchange:
         if self.own is not None:
             self.due = min(self.due, now + SOON_US)
 
+    def installed(self, members: dict[int, int]) -> None:
+        """This node has a new view. The last word of a member's former process no longer explains its absence."""
+        self.members = members
+        for node, incarnation in members.items():
+            said = self.said.get(node)
+            if said is not None and said.facts["ended"] is not None and said.facts["incarnation"] != incarnation:
+                del self.said[node]
+
     def heard(self, node: int, now: int) -> None:
         """A frame of this peer has come. ``due`` may be earlier afterwards."""
         if not self.hears(node, now):

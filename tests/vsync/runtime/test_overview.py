@@ -107,6 +107,19 @@ def test_a_goodbye_does_not_explain_a_later_silence():
     assert hosts.lines() == ["Absent  host3, not heard for 5 s"]
 
 
+def test_a_goodbye_does_not_explain_the_crash_of_the_next_process():
+    """That process joins and dies before its first notice."""
+    hosts = Hosts()
+    hosts.other[3] = {"ended": "left"}
+    hosts.run(1)
+    hosts.at[1].installed({3: FACTS["incarnation"] + 1})
+    hosts.at[1].installed({})
+    hosts.lose_3(OFF, "died")
+    hosts.run(5)
+    (line,) = hosts.lines()
+    assert line.startswith("Absent  host3, its process seems to have exited")
+
+
 def test_a_notice_that_has_waited_is_old_and_moves_no_clock():
     hosts = Hosts()
     frame = encode_facts(7, 2, 2, 0, hosts.facts(2, hosts.now + SECOND))
