@@ -114,7 +114,8 @@ def test_an_interrupted_caller_neither_loses_nor_doubles_an_event(client: Client
     thread = threading.Thread(target=count, daemon=True)
     thread.start()
     try:
-        for n in range(300):
+        n = 0
+        while (n := n + 1) <= 300 or (len(got) <= 100 and thread.is_alive()):  # a busy machine delays the thread
             with contextlib.suppress(Interrupted):
                 try:
                     armed.append(n)

@@ -77,9 +77,13 @@ def test_a_try_gets_the_idle_lock_of_a_stopped_process(cluster: LiveCluster, nod
             assert held.fence > fence
 
 
-def test_threads_cache_by_default_and_exclude_each_other(cluster: LiveCluster, monkeypatch) -> None:
-    # On a busy machine a block could last long enough for a ticket, which ends the caching of its name.
+@pytest.fixture
+def no_tickets(monkeypatch):
+    """On a busy machine a block could last long enough for a ticket, which ends the caching of its name."""
     monkeypatch.setattr("dlm.client.session.keeping.keeps.TICKET_AFTER_US", LONG_S * 1_000_000)
+
+
+def test_threads_cache_by_default_and_exclude_each_other(cluster: LiveCluster, no_tickets) -> None:
     fences = []
 
     def work(number: int) -> None:
@@ -97,7 +101,7 @@ def test_threads_cache_by_default_and_exclude_each_other(cluster: LiveCluster, m
     assert fences == sorted(set(fences))
 
 
-def test_tasks_cache_by_default_and_a_blocked_event_loop_keeps_nothing(cluster: LiveCluster) -> None:
+def test_tasks_cache_by_default_and_a_blocked_event_loop_keeps_nothing(cluster: LiveCluster, no_tickets) -> None:
     async def work(locks: dlm.AsyncClient, name: str) -> None:
         for _ in range(100):
             async with locks.lock(name, timeout=LONG_S) as held:
