@@ -12,6 +12,16 @@ from vsync.ipc.remote import aio
 from vsync.ipc.remote.dial import BYE, Line
 
 
+@pytest.fixture(params=[5, 20, 50, 700])
+def any_collector(request):
+    """Earlier collections decide the order in which garbage is finalized."""
+    before = gc.get_threshold()
+    gc.set_threshold(request.param)
+    yield
+    gc.set_threshold(*before)
+
+
+@pytest.mark.usefixtures("any_collector")
 @pytest.mark.parametrize("is_dialed_first", [True, False])
 def test_a_line_that_no_loop_takes_is_closed_with_a_bye(monkeypatch, is_dialed_first):
     near, far = socket.socketpair()
