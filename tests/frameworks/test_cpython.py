@@ -82,6 +82,7 @@ def threading_cases():
 def test_threading(suite, name, locks, monkeypatch):
     # The tests count the threads of the whole process; here the client's and those of other tests come and go.
     monkeypatch.setattr(lock_tests.threading_helper, "wait_threads_exit", lambda *_: contextlib.nullcontext())
+    monkeypatch.setattr(lock_tests.threading_helper, "threading_setup", tuple)
     monkeypatch.setattr(lock_tests.threading_helper, "threading_cleanup", lambda *_: None)
     threads = threading.enumerate
     monkeypatch.setattr(threading, "enumerate", lambda: [one for one in threads() if one.name[:4] != "dlm-"])
