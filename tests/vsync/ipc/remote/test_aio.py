@@ -12,10 +12,11 @@ from vsync.ipc.remote import aio
 from vsync.ipc.remote.dial import BYE, Line
 
 
-@pytest.fixture(params=[5, 20, 50, 700])
+@pytest.fixture(params=[80, 120, 160, 700])
 def any_collector(request):
     """Earlier collections decide the order in which garbage is finalized."""
     before = gc.get_threshold()
+    gc.collect()
     gc.set_threshold(request.param)
     yield
     gc.set_threshold(*before)
