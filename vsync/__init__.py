@@ -60,7 +60,7 @@ if TYPE_CHECKING:
     from vsync.transport.config import TransportConfig
     from vsync.types.views import ClusterConfig, Peer, Timing
 
-__version__ = "0.7.0"
+__version__ = "0.8.0.dev0"
 
 __all__ = [
     "MISSING", "AsyncClient", "AsyncGroup", "AsyncGroupWatch", "AsyncReplica", "AsyncReplicatedDict",

@@ -5,7 +5,7 @@
 name: vsync
 
 x-container: &container
-  image: vsync:0.7.0
+  image: vsync:0.8.0.dev0
   pull_policy: never  # the image is in no registry; node1 builds it
   user: "7410:7410"
   read_only: true

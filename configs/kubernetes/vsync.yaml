@@ -71,7 +71,7 @@ spec:
       initContainers:
         - name: metrics
           restartPolicy: Always  # a sidecar: it starts before the daemon and stops after it
-          image: vsync:0.7.0
+          image: vsync:0.8.0.dev0
           command: [vsync, metrics, --listen, "[::]:9405"]
           ports:
             - {name: metrics, containerPort: 9405}
@@ -87,7 +87,7 @@ spec:
             - {name: run, mountPath: /run/vsync, readOnly: true}
       containers:
         - name: vsyncd
-          image: vsync:0.7.0
+          image: vsync:0.8.0.dev0
           command:
             - vsync
             - up

@@ -20,7 +20,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: worker
-          image: vsync:0.7.0
+          image: vsync:0.8.0.dev0
           command: [dlm, run, worker, --, sh, -c, 'echo "working with fence $DLM_FENCE"; exec sleep infinity']
           env:
             - {name: VSYNC_URL, value: "vsync://vsync"}  # the service, whose name has the addresses of all nodes
