@@ -11,7 +11,7 @@ __all__ = [
     "SnapshotError", "StateDirectoryError", "StateLost", "TransportError", "VsyncError",
 ]  # fmt: skip
 
-OLDEST_RELEASE = "0.6.0"  #: with which the nodes, libraries and commands of this one work
+OLDEST_RELEASE = "0.7.0"  #: with which the nodes, libraries and commands of this one work
 
 
 class VsyncError(Exception):

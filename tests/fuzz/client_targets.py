@@ -35,7 +35,7 @@ from vsync.services.groups import messages
 
 WELCOME = {
     "session": 1, "node": {"id": 1, "name": "a", "incarnation": 1}, "cluster": "c", "lease_us": SECOND,
-    "services": ["dlm"], "page": "page", "lineage": None,
+    "services": ["dlm"], "page": "page", "lineage": None, "version": "0.7.0",
 }  # fmt: skip
 GENERATION, DEADLINE = 3, 2 * SECOND
 

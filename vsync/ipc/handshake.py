@@ -58,5 +58,5 @@ def welcomed(frame: Any, greeted: int | None) -> tuple[dict[str, Any], LeasePage
 
 def check_daemon_release(welcome: Mapping[str, Any]) -> None:
     """Raise ``DaemonTooOld`` unless the welcome is that of a release with which this one works."""
-    if "lineage" not in welcome:  # 0.6.0 has introduced it, but does not send ``version`` yet
+    if "version" not in welcome:  # ``OLDEST_RELEASE`` has introduced it
         raise DaemonTooOld(f"is older than {OLDEST_RELEASE}")

@@ -29,6 +29,7 @@ WELCOME = {
     "lease_us": 1,
     "page": None,
     "lineage": None,
+    "version": "0.7.0",
 }
 
 

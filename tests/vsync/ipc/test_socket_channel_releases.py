@@ -15,9 +15,9 @@ from vsync.cli import run
 from vsync.ipc.framing import encode
 from vsync.ipc.remote import dial
 
-#: The welcome of a release before 0.6.0.
-TOO_OLD = ["welcome", 1, {key: value for key, value in WELCOME.items() if key != "lineage"}]
-ADVICE = "upgrade all nodes to 0.6.0 first"
+#: The welcome of a release before 0.7.0.
+TOO_OLD = ["welcome", 1, {key: value for key, value in WELCOME.items() if key != "version"}]
+ADVICE = "upgrade all nodes to 0.7.0 first"
 
 
 @pytest.fixture

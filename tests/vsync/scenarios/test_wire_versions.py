@@ -66,7 +66,7 @@ def test_a_node_that_is_too_old_is_refused_with_advice(old):
         assert primary(cluster) == [1, 2]
         problem = refusals(cluster[1])[3]
         assert problem["code"] == "release_too_old"
-        assert problem["hint"].startswith("upgrade all nodes to 0.6.0 first")
+        assert problem["hint"].startswith("upgrade all nodes to 0.7.0 first")
         counters = [cluster[node].core.engine.counters for node in (1, 2)]  # node 3 may keep trying to join them
         before = [each["gather_entered"] for each in counters]
         cluster.advance(30)

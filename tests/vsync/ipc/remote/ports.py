@@ -13,7 +13,7 @@ from vsync.testing.local_cluster import free_ports
 LONG_S = 60
 WELCOME = {
     "session": 1, "node": {"id": 1, "name": "a"}, "cluster": "test", "lease_us": 1, "page": None, "wanted": True,
-    "lineage": None,
+    "lineage": None, "version": "0.7.0",
 }  # fmt: skip
 
 
