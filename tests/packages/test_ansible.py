@@ -13,7 +13,7 @@ from tests.operating.lan import lan
 from tests.operating.units import unit
 from tests.packages.support import PLAIN, TOOLS, attempt, commands_of, run
 
-pytestmark = [pytest.mark.long, pytest.mark.timing, pytest.mark.live, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.timing, pytest.mark.live, pytest.mark.timeout(600)]
 
 DECLARED = """
 [cluster]

@@ -21,7 +21,7 @@ from tests.packages.support import (
 )
 from tests.timers import timers_ms
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.live, pytest.mark.timeout(600)]
 
 LIBRARY = "usr/lib/python3/dist-packages"
 CLUSTER = """
@@ -82,18 +82,15 @@ def test_every_module_imports_with_the_libraries_of_debian(root):
 
 
 @pytest.mark.timing
-@pytest.mark.live
 def test_the_demo(root):
     run_demo(root / "usr/bin/vsync", PLAIN | {"PYTHONPATH": str(root / LIBRARY)})
 
 
 @pytest.mark.timing
-@pytest.mark.live
 def test_init_and_join_with_the_libraries_of_debian(root):
     run_init_and_join(root / "usr/bin/vsync", PLAIN | {"PYTHONPATH": str(root / LIBRARY)})
 
 
-@pytest.mark.live
 def test_udp_with_the_cryptography_of_debian(root):
     run("/usr/bin/python3", "-c", CLUSTER, json.dumps(timers_ms()), env=PLAIN | {"PYTHONPATH": str(root / LIBRARY)})
 

@@ -8,7 +8,7 @@ import pytest
 from tests.frameworks.pages import ROOT
 from tests.packages.support import COMPOSE_FILE, CONTAINERFILE, MANIFEST, attempt, run
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.live  # they need other programs
 
 
 def test_hadolint(tool):

@@ -50,7 +50,6 @@ def test_the_containerfile_copies_each_package():
 
 
 @pytest.mark.timing
-@pytest.mark.long
 @pytest.mark.live
 def test_the_wheel_alone_runs_the_demo(wheel, offline, tmp_path):
     program = installed(wheel, tmp_path / "venv", offline)
@@ -61,7 +60,6 @@ def test_the_wheel_alone_runs_the_demo(wheel, offline, tmp_path):
 
 
 @pytest.mark.timing
-@pytest.mark.long
 @pytest.mark.live
 def test_a_git_url_runs_the_demo(source, offline, tool, tmp_path):
     repository = shutil.copytree(source, tmp_path / "repository", ignore=shutil.ignore_patterns("PKG-INFO"))
@@ -74,7 +72,7 @@ def test_a_git_url_runs_the_demo(source, offline, tool, tmp_path):
     run_init_and_join(program)
 
 
-@pytest.mark.long
+@pytest.mark.live
 def test_the_sdist_is_the_same_with_keys_and_notes_in_the_tree(sdist, source, tmp_path):
     tree = shutil.copytree(source, tmp_path / "tree", ignore=shutil.ignore_patterns("PKG-INFO"))
     for name in ("cluster.key", "configs/cluster.key", "configs/kubernetes/cluster.key", "notes.md"):

@@ -40,9 +40,10 @@ VERSIONS = {
     "74ccb8c2": "0.4.0",
     "62f31b4c": "0.5.0",
     "0a57a15a": "0.6.0",
+    "4bfd287e": "0.7.0",
 }
 RELEASES = [Path(__file__).with_name(commit) for commit in VERSIONS]
-SECOND, _, FOURTH, FIFTH, SIXTH, SEVENTH = RELEASES[1:7]
+SECOND, _, FOURTH, FIFTH, SIXTH, SEVENTH, EIGHTH = RELEASES[1:8]
 LAST = RELEASES[-1]
 COMPLETE = RELEASES[:6]  #: those with samples of all their formats; later ones omit what has not changed
 SLOT, SECTOR = 64 * 1024, 512  #: of the file ``record``
@@ -80,11 +81,6 @@ class Package(NamedTuple):
         (wheel,) = release.glob("*.whl")
         pip = [sys.executable, "-m", "pip", "install", "-q", "--disable-pip-version-check", "--no-index"]
         subprocess.run([*pip, "--no-deps", "--target", directory, wheel], check=True, timeout=100)
-        # The release shares the interpreter of the tests, and would load the checkout's entry points if its
-        # distribution has another name. Python reads only the first one with a name, so this one hides them.
-        if not any(directory.glob("vsync_dlm-*.dist-info")):
-            (directory / "vsync_dlm-0.dist-info").mkdir()
-            (directory / "vsync_dlm-0.dist-info/METADATA").write_text("Name: vsync-dlm\nVersion: 0\n")
         return cls(directory / "bin", directory)
 
     @classmethod

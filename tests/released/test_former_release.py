@@ -10,8 +10,6 @@ from tests.lab.ring.simulator.former_release import FormerCore
 from tests.released.cluster import LIMIT_S
 from vsync.wire.versions import CLAIMS_ASIDE
 
-pytestmark = pytest.mark.long
-
 #: Prints what a node in the wheel's own simulator says about itself.
 #: Its arguments: the quorum policy, the keep time, and whether it has locks.
 INTRODUCE = """

@@ -8,6 +8,7 @@ Only the newest section counts, and only the exact name in backticks. A failure 
     dlm run --wait              a flag
     [timing] hold_ms            a setting
     vsync_member{peer}          a label; without the braces, a metric
+    vsync status --json .votes  a field, as ``test_json_fields.py`` checks them
 
 An example may fail only if ``BROKEN_EXAMPLES`` attributes that to such a name.
 """
@@ -28,38 +29,25 @@ import vsync.cli
 import vsync.daemon
 from tests.frameworks.pages import needs
 from tests.monitoring.stage import becomes, exporter, get
+from tests.released.announced import ANNOUNCED, check, upgrading
 from tests.released.cluster import LAST, version_of
-from tests.repo.examples import check_docstring_example, check_example, kept_demo, running
-from tests.repo.pages import ROOT, blocks
+from tests.repo.examples import BIN, check_docstring_example, check_example, running
+from tests.repo.pages import blocks
+from tests.timers import LiveCluster
 from tests.vsync.cluster.seeds.loopback import SECRET, new_address
 from vsync.testing.local_cluster import free_ports
 
 DOCUMENTED = json.loads((LAST / "documented.json").read_text())
 #: By example, such as ``sessions-1``: the name under "Upgrading" whose change makes it fail.
-BROKEN_EXAMPLES = {"pytest": "dlm.testing.clusters.MemoryCluster(resume_locks=...)"}
+BROKEN_EXAMPLES = {}
 
 
 @pytest.fixture(scope="module")
 def env():
-    with kept_demo() as (_, env):
-        yield env
-
-
-def upgrading(changelog):
-    """Return the names in backticks under "Upgrading" in the newest section, if that is of a later release."""
-    newest = changelog.split("\n## ")[1]
-    steps = newest.partition("\n### Upgrading\n")[2].partition("\n### ")[0]
-    is_released = newest.startswith(f"{version_of(LAST)} ")
-    return set() if is_released else set(re.findall(r"`([^`]+)`", " ".join(steps.split())))
-
-
-ANNOUNCED = upgrading((ROOT / "CHANGELOG.md").read_text())
-
-
-def check(breaks):
-    """``breaks`` yields the name of each thing that has changed, and what is wrong with it."""
-    silent = sorted({f"`{name}` {what}" for name, what in breaks if name not in ANNOUNCED})
-    assert not silent, 'restore these, or name them under "Upgrading":\n' + "\n".join(silent)
+    """The environment of a terminal on a host of a cluster."""
+    with LiveCluster(3) as cluster:
+        path = f"{BIN}:{os.environ['PATH']}"
+        yield os.environ | {"PATH": path, "PYTHONUNBUFFERED": "1", "VSYNC_URL": cluster["a"].url}
 
 
 def test_only_exact_names_in_the_newest_upgrade_steps_count():
@@ -248,8 +236,6 @@ def broken_metrics(metrics, text):
 
 
 @pytest.mark.live
-@pytest.mark.long
-@pytest.mark.timing
 def test_the_metrics(env, tmp_path):
     with exporter(env["VSYNC_URL"], jobs=["nightly"]) as port, exporter(f"unix://{tmp_path}/none") as orphan:
         # A node is ready before it knows its peers' clocks and round trips, and what is unknown has no sample.
@@ -291,6 +277,14 @@ async def main():
         print(await locks.once_per("site/digest", timedelta(hours=1), send_digest))
 asyncio.run(main())
 """
+SERVER = """
+import asyncio
+from example import *
+async def main():
+    async with lifespan(app) as state:
+        print(await set_price("tea", 250, Request({"type": "http", "state": state})))
+asyncio.run(main())
+"""
 ALL = "from example import *; "
 #: The files that a framework or a supervisor runs: the packages that they need, a caller, and a line of its output.
 FILES = {
@@ -300,7 +294,8 @@ FILES = {
     "frameworks-4": (["celery", "redis"], ALL + "import_feed('news', 0); print(open('news.log').read())", "end"),
     "frameworks-5": (["alembic", "apscheduler", "fastapi"], WORKER, "True"),
     "embedding-1": ([], "import vsync; vsync.Node.wait = lambda _: 0; import example", "starts: {'a': 1}"),
-    "embedding-2": (
+    "embedding-2": (["fastapi"], SERVER, "{'tea': 250}"),
+    "embedding-3": (
         [],
         ALL + "import dlm; on_starting(os); print(dlm.connect().acquire('x').valid); on_exit(os)",
         "True",
@@ -320,8 +315,6 @@ PYTEST = [name for name in EXAMPLES if name.startswith("pytest-")]
 
 
 @pytest.mark.live
-@pytest.mark.long
-@pytest.mark.timing
 @pytest.mark.parametrize("name", list(cases(name for name in EXAMPLES if name not in (*FILES, *PYTEST))))
 def test_a_program(name, env, tmp_path):
     program, output = EXAMPLES[name]
@@ -335,8 +328,6 @@ def test_a_program(name, env, tmp_path):
 
 
 @pytest.mark.live
-@pytest.mark.long
-@pytest.mark.timing
 @pytest.mark.parametrize("name", list(cases(FILES)))
 def test_a_file(name, env, tmp_path):
     packages, caller, line = FILES[name]
@@ -351,8 +342,6 @@ def test_a_file(name, env, tmp_path):
 
 
 @pytest.mark.live
-@pytest.mark.long
-@pytest.mark.timing
 @pytest.mark.parametrize("name", list(cases(["pytest"])))
 def test_the_tests_of_a_user(name, tmp_path):
     text = "\n".join(program for program, _ in blocks(LAST / f"examples/{name}.md", "python"))

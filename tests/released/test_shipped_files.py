@@ -1,7 +1,6 @@
 """Users apply our configuration files again during an upgrade, while daemons of the last release still restart.
 
-Those daemons must accept the new file, and the upgraded cluster must have the settings of the previous file. The
-new file may omit a setting that is now the default, which changes nothing once any node has been upgraded.
+Those daemons must accept the new file, and the upgraded cluster must have the settings of the previous file.
 """
 
 import json
@@ -15,9 +14,6 @@ import pytest
 
 from tests.released.cluster import FIFTH, LAST, LIMIT_S, RELEASES, SIXTH, for_releases
 
-pytestmark = pytest.mark.long
-
-FORMER_DEFAULTS = {"timing.keep_ms": 0, "locks.answer": "delivery"}
 ROOT = Path(__file__).parents[2]
 CONFIG_MAP = re.compile(r"(?m)^( +)\S+\.toml: \|\n((?:\1 .*\n|\n)+)")
 READ = """
@@ -31,8 +27,7 @@ assert load_services(cluster)  # they check their own tables
 nodes = [(peer.node, peer.name, peer.addresses, peer.votes) for peer in cluster.peers]
 tables = {name: table for name, table in cluster.sections.items() if name != "remote"}
 found = {"name": cluster.cluster, "transport": file.transport.kind, "nodes": nodes, "tables": tables}
-settings = getattr(cluster, "settings", None) or cluster._settings  # 0.6.0 has no underscore
-print(json.dumps(found | settings.by_key()))
+print(json.dumps(found | cluster._settings.by_key()))
 """
 
 
@@ -98,10 +93,10 @@ def test_the_last_release_reads_the_file_and_no_setting_changes(name, read, old,
     during = read(old, CURRENT[name])
     before = read(old, RELEASED[name]) if name in RELEASED else during
     after = read(today, CURRENT[name])
-    assert {key for key in before if during[key] != before[key]} <= FORMER_DEFAULTS.keys()
-    assert all(after[key] == value for key, value in before.items() if (key, value) not in FORMER_DEFAULTS.items())
+    assert during == before
+    assert after.items() >= before.items()
     if name in RELEASED:
-        assert after == read(today, with_key(RELEASED[name]))
+        assert after == read(today, RELEASED[name])
 
 
 @for_releases(*RELEASES[3:-1])

@@ -45,7 +45,7 @@ def test_every_field_of_the_state_record_is_read(release: Path) -> None:
     assert {node: {name: fields[name] for name in stored[node]} for node, fields in read.items()} == stored
 
 
-@for_releases(*RELEASES[3:])
+@for_releases(*RELEASES[3:7])
 def test_everything_in_the_binary_files_is_read(release: Path) -> None:
     """State records, key stores, replica records, the backup, records of periodic jobs, seeds and snapshots."""
     assert list(differences(json.loads((release / "contents.json").read_text()), contents(release))) == []

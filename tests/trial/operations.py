@@ -34,7 +34,6 @@ def upgrade(site, chance):
         site.install_current_code(host)
         _restart(site, host)
         assert vsync.__version__ in _started_versions(host), f"{host} does not run the current code"
-    site.begin_to_store_dictionaries()
 
 
 def _started_versions(host):
@@ -56,7 +55,7 @@ def _restart(site, host):
 
 
 def overload(site, chance):
-    """Like every repeated operation, it follows the upgrade, so all nodes isolate their users."""
+    """The nodes isolate their users, so the greedy program changes no view."""
 
     def views():
         return [host.answer()["view"]["id"] for host in site.hosts]
@@ -165,7 +164,7 @@ def key_rotation(site, chance):
 
 
 def answer_change(site, chance):
-    """Alternate between the setting of upgraded clusters and that of new ones."""
+    """Alternate between both values of the setting."""
     host = chance.choice(site.hosts)
     previous = json.loads(host.must("vsync config show --json").out)["settings"]["locks.answer"]
     host.must(f"vsync config set locks.answer={'delivery' if previous == 'stable' else 'stable'}")

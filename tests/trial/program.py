@@ -14,11 +14,9 @@ from tests.trial.records import (
     COUNTER,
     DICTIONARY,
     FACTS,
-    OLD_DICTIONARY,
     ONCE,
     ONCE_PERIOD_S,
     PERIOD_S,
-    UPGRADED,
     Recorder,
 )
 
@@ -116,7 +114,6 @@ class Application:
         self.record(ONCE, "answered")
 
     def count(self, facts):
-        """The last release forgets a counter that nobody has open."""
         with facts.counter(COUNTER) as counter:
             while True:
                 with self._recording_errors(COUNTER):
@@ -124,9 +121,7 @@ class Application:
                     self.record(COUNTER, "added", value=counter.add(timeout=CALL_S), before=before)
                 time.sleep(WRITE_PAUSE_S)
 
-    def replicate(self, name, upgraded):
-        while name == DICTIONARY and not upgraded.exists():
-            time.sleep(RETRY_S)
+    def replicate(self, name):
         with vsync.connect() as client, vsync.ReplicatedDict(client, name, permissions=0o666) as counters:
             while True:
                 with self._recording_errors(name):
@@ -152,9 +147,7 @@ def main(directory, name, is_old, holds):
     assert Path(dlm.__file__).is_relative_to(directory) == is_old, f"the wrong library: {dlm.__file__}"
     application = Application(Path(directory), name, dlm.Client(name=name))
     steps = {lock: functools.partial(application.hold, lock, seconds) for lock, seconds in holds.items()}
-    dictionary = OLD_DICTIONARY if is_old else DICTIONARY
-    replicate = functools.partial(application.replicate, dictionary, Path(directory, UPGRADED))
-    steps |= {"leader": application.lead, dictionary: replicate}
+    steps |= {"leader": application.lead, DICTIONARY: functools.partial(application.replicate, DICTIONARY)}
     facts = dlm.Client(name=name, space=FACTS, create=False)
     with_facts = {"job": application.offer_job, ONCE: application.offer_once, COUNTER: application.count}
     steps |= {task: functools.partial(step, facts) for task, step in with_facts.items()}

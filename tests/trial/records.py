@@ -8,10 +8,8 @@ from typing import NamedTuple
 PERIOD_S = 20  #: of the periodic job; longer than a failed holder can block its lock
 ONCE_PERIOD_S = 300  #: of the at-most-once job; most crashes are over before the period is
 REMOTE = "remote"  #: the host of the remote programs
-DICTIONARY = "dictionary"  #: of the current library
-OLD_DICTIONARY = "old-dictionary"  #: of the last release's library, which cannot share one with the current library
+DICTIONARY = "dictionary"  #: the programs with both libraries share it
 UNATTENDED = "unattended"  #: a dictionary that no program has open during an operation
-UPGRADED = "upgraded"  #: This file exists when all nodes have been upgraded. Only then do they store dictionaries.
 COUNTER, ONCE = "counter", "once"  #: the tasks, and the names of the counter and of the at-most-once job
 FACTS = "facts"  #: the private lockspace in which local and remote users share jobs and the counter
 UNCONTENDED = "uncontended"  #: the lockspace of the locks that have no rival, and the prefix of their names

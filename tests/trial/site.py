@@ -19,13 +19,11 @@ from tests.trial.records import (
     DICTIONARY,
     FACTS,
     GREEDY,
-    OLD_DICTIONARY,
     ONCE,
     OPERATOR,
     REMOTE,
     UNATTENDED,
     UNCONTENDED,
-    UPGRADED,
     Recorder,
 )
 from tests.trial.storm import Storm
@@ -60,7 +58,6 @@ class Site:
         self._old = Package.install(LAST, directory / LAST.name)
         self._greedy_urls = {}  # by library: for a remote client
         self._programs = {}  # by name: the machine
-        self._waiting = []  # the programs with the current library, until the nodes store dictionaries
         self._hosts = {}  # by place: the current machine
         #: For a new host. The URL of the remote programs never changes, so it should list only one unused address.
         self.free_address = "10.0.0.250"
@@ -98,6 +95,8 @@ class Site:
         wanted = {f"own-{place}-{library}": RIVAL_S for place in (*NAMES, *REMOTE_PLACES) for library in LIBRARIES}
         self._start_program(remote, "rival", "new", wanted | dict.fromkeys(HOLDERS, RIVAL_S))
         self.wait_for_programs()
+        self.record("", "started", name=UNATTENDED, host=REMOTE, is_old=False, tasks=[])
+        self._visit()
         self.record("", "created")
 
     def _add_client(self, name, user):
@@ -157,27 +156,12 @@ class Site:
             self._start_program(machine, name, library, {f"own-{place}-{library}": math.inf})
 
     def _start_program(self, machine, name, library, holds):
-        tasks = ["turns", "job", ONCE, COUNTER, *(lock for lock, seconds in holds.items() if seconds == math.inf)]
+        tasks = ["turns", "job", ONCE, COUNTER, DICTIONARY]
+        tasks += [lock for lock, seconds in holds.items() if seconds == math.inf]
         is_old = library == "old"
-        if is_old or self._is_upgraded:
-            tasks.append(OLD_DICTIONARY if is_old else DICTIONARY)
-        else:
-            self._waiting.append(name)
         self.record("", "started", name=name, host=machine.name, is_old=is_old, tasks=tasks)
         arguments = json.dumps([str(self.directory), name, is_old, holds | {"turns": TURN_S}])
         self._spawn(machine, name, library, "tests.trial.program", arguments)
-
-    @property
-    def _is_upgraded(self):
-        return (self.directory / UPGRADED).exists()
-
-    def begin_to_store_dictionaries(self):
-        """All nodes have been upgraded."""
-        for name in self._waiting:
-            self.record("", "started", name=name, host=self._programs[name].name, is_old=False, tasks=[DICTIONARY])
-        self.record("", "started", name=UNATTENDED, host=REMOTE, is_old=False, tasks=[])
-        (self.directory / UPGRADED).touch()
-        self._visit()
 
     def _visit(self):
         command = shlex.join([sys.executable, "-m", "tests.trial.visitor", str(self.directory)])
@@ -290,8 +274,7 @@ class Site:
         member = self._hosts[place]
         assert eventually(lambda: "parked" not in member.must("dlm ls").out, RECOVERY_S), "a lock stays parked"
         self.record("", "recovered")
-        if self._is_upgraded:
-            self._visit()
+        self._visit()
 
     def wait_for_cluster(self):
         assert eventually(lambda: all(host.has_equal_votes() for host in self.hosts), RECOVERY_S), "unequal votes"
