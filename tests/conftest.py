@@ -15,9 +15,8 @@ from hypothesis import HealthCheck, settings
 
 from tests import forking, timers
 from tests.effort import FRESH_SEED, THOROUGH
-from tests.selection import parts
-from tests.selection.meter import Meter
 from tests.stalls import DelayWatch, Staller
+from tests.tiers import kinds, no_daemons
 
 # Every run tries the same examples, so a failure repeats. ``--hypothesis-profile=search`` draws new ones.
 # Hypothesis judges no times, as they depend on the load of the machine.
@@ -31,9 +30,10 @@ THOROUGH_TIMEOUT_FACTOR = 10  #: thorough searches do up to thirty times the usu
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     """Add the options of the suite."""
-    parser.addoption("--part", choices=parts.PARTS, help="run only the gate, or one group (tests/selection/)")
-    parser.addoption("--costs", metavar="FILE", help="append what each case costs to this file")
-    parser.addoption("--stall", type=float, metavar="SECONDS", help="pause a daemon in a sample of the live tests")
+    parser.addoption("--tier", choices=kinds.TIERS, help="run only this tier; without a path, the default is gate")
+    parser.addoption(
+        "--stall", type=float, metavar="SECONDS", help="pause a daemon in each live test with calm timers"
+    )
     parser.addoption("--fork", action="store_true", help="start daemons and commands faster (tests/forking.py)")
     parser.addoption("--rewrite", action="store_true", help="write the transcripts again; read the diff")
 
@@ -45,11 +45,10 @@ def pytest_configure(config: pytest.Config) -> None:
     option, register = config.option, config.pluginmanager.register
     is_worker = hasattr(config, "workerinput")
     register(timers)
-    register(parts)
+    register(kinds)
+    register(no_daemons)
     if not is_worker and not option.collectonly:
         register(DelayWatch())
-    if option.costs and (is_worker or not config.getoption("numprocesses", 0)):
-        register(Meter(option.costs))
     if option.stall:
         register(Staller(option.stall))
     if option.fork and not THOROUGH:

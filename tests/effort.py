@@ -24,7 +24,7 @@ def _chosen_seed() -> int:
 
 ROOT = Path(__file__).parents[1]
 THOROUGH = bool(os.environ.get("THOROUGH"))
-#: ``$TEST_SEED``, which is 0 in the gate and random in a group.
+#: ``$TEST_SEED``, which is 0 in the gate and fresh in the other tiers.
 FRESH_SEED = _chosen_seed()
 
 
@@ -34,7 +34,7 @@ def effort(usual: Size, thorough: Size) -> Size:
 
 
 def sample(cases: Iterable[Case], one_in: int) -> list[Case]:
-    """Return the cases that the seed draws from a matrix that is too costly for a group. ``THOROUGH`` takes all."""
+    """Return the cases that the seed draws from a costly matrix. ``THOROUGH`` takes all."""
     cases = list(cases)
     stride = effort(min(one_in, len(cases)), 1)
     return cases[FRESH_SEED % stride :: stride]

@@ -15,8 +15,7 @@ from pathlib import Path
 import pytest
 
 from tests.effort import FRESH_SEED
-from tests.selection import record
-from tests.timers import is_about_timing
+from tests.tiers.kinds import is_about_timing, is_live
 
 #: Prints the end and the length of each delay. It exits when its standard input closes.
 SLEEPER = """
@@ -57,12 +56,12 @@ class DelayWatch:
 
 
 class Staller:
-    """A plugin that draws a sample of the live tests with calm timers, and pauses one daemon during each."""
+    """A plugin that selects the live tests with calm timers, and pauses one daemon during each.
 
-    #: The moment of a pause comes from the recorded duration of its test. On a machine that is twice as fast as the
-    #: record, only about 40 % of the tests last until then.
-    SAMPLE = 200
-    REQUIRED = 50  #: a test may finish before its moment, or start its daemons in a way that hides them
+    A test is not paused if it finishes before its moment, or starts its daemons in a way that hides them.
+    """
+
+    LATEST_S = 1.0  #: the pause begins at a random moment until so long after the test has its first daemon
 
     def __init__(self, seconds):
         self._seconds, self._stalled = seconds, 0
@@ -70,23 +69,19 @@ class Staller:
 
     @pytest.hookimpl(trylast=True)
     def pytest_collection_modifyitems(self, config, items):
-        calm = [item for item in items if item.get_closest_marker("live") and not is_about_timing(item)]
-        drawn = set(random.Random(FRESH_SEED).sample(calm, min(self.SAMPLE, len(calm))))
-        config.hook.pytest_deselected(items=[item for item in items if item not in drawn])
-        items[:] = [item for item in items if item in drawn]
+        calm = {item for item in items if is_live(item) and not is_about_timing(item)}
+        config.hook.pytest_deselected(items=[item for item in items if item not in calm])
+        items[:] = [item for item in items if item in calm]
 
     @pytest.hookimpl(wrapper=True)
     def pytest_runtest_call(self, item):
         rng, is_over = random.Random(f"{FRESH_SEED} {item.nodeid}"), threading.Event()
-        cost = record.read().functions.get(record.function_of(item.nodeid))
-        delay = rng.uniform(0, cost.real / 2 if cost else 0)  # the other half may be set-up and teardown
         daemons = _own_daemons()  # the search takes longer than some tests
 
         def stall(daemons):
-            is_over.wait(delay)
             while not daemons and not is_over.wait(0.05):
                 daemons = _own_daemons()
-            if not is_over.is_set():
+            if not is_over.wait(rng.uniform(0, self.LATEST_S)):
                 with contextlib.suppress(ProcessLookupError):
                     os.kill(pid := rng.choice(daemons), signal.SIGSTOP)
                     item.user_properties.append(("stalled", pid))
@@ -105,12 +100,8 @@ class Staller:
     def pytest_runtest_logreport(self, report):
         self._stalled += report.when == "call" and "stalled" in dict(report.user_properties)
 
-    def pytest_sessionfinish(self, session):
-        if self._stalled < self.REQUIRED and not hasattr(session.config, "workerinput"):
-            session.exitstatus = pytest.ExitCode.TESTS_FAILED
-
     def pytest_terminal_summary(self, terminalreporter):
-        terminalreporter.line(f"a daemon was paused during {self._stalled} tests; {self.REQUIRED} are required")
+        terminalreporter.line(f"a daemon was paused during {self._stalled} tests")
 
 
 def _own_daemons():

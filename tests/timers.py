@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.tiers.kinds import is_about_timing
 from tests.waiting import until
 from vsync.testing.local_cluster import KEEP_LEASES, LocalCluster
 from vsync.types.presets import CALM
@@ -45,11 +46,6 @@ class LiveCluster(LocalCluster):
         super().stop(name)
         stat = Path(f"/proc/{self[name].pid}/stat")
         until(lambda: stat.read_text().rpartition(")")[2].split()[0] in "TZ", f"the pause of node {name}")
-
-
-def is_about_timing(item):
-    """A test that needs the machine for itself is always about timing."""
-    return any(item.get_closest_marker(name) for name in ("timing", "alone"))
 
 
 @pytest.hookimpl(tryfirst=True)

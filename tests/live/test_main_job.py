@@ -1,4 +1,4 @@
-"""The main job on three real daemons with the settings of ``vsync init``. This is part of the quick selection."""
+"""The main job on three real daemons with calm timers. This is one of the README's quick tests."""
 
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
@@ -9,7 +9,7 @@ import dlm
 from tests.timers import LiveCluster
 from tests.waiting import until
 
-pytestmark = [pytest.mark.live, pytest.mark.timing, pytest.mark.quick]
+pytestmark = pytest.mark.smoke
 
 PATIENCE_S = 90
 

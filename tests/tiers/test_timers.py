@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from tests.selection.project import run_pytest
+from tests.tiers.project import run_pytest
 from tests.timers import LiveCluster, timers
 from vsync.config.file import load
 from vsync.types.settings import Settings
@@ -41,7 +41,7 @@ def test_a_marked_test_does_not_inherit_the_calm_cluster_of_its_module(shared_ti
     assert shared_timers == timers() == Settings().timing
 
 
-@pytest.mark.long
+@pytest.mark.live
 def test_a_failed_test_about_timing_prints_the_longest_scheduling_delay(tmp_path):
     (tmp_path / "test_it.py").write_text(STALLED)
     output = run_pytest("--timeout=60", cwd=tmp_path).stdout

@@ -1,0 +1,59 @@
+"""The plugin that assigns each test to a tier by its marks, for ``pytest --tier NAME``.
+
+A test's cost never decides, so a new test runs where its author has put it, on every machine.
+"""
+
+import os
+from pathlib import Path
+
+import pytest
+
+from tests.effort import ROOT
+
+TIERS = ("gate", "simulators", "live", "quick")
+#: The README's tests are the gate's cases in these places: the main job, and the pure core of both packages.
+#: They need no optional package.
+QUICK = (
+    "tests/live/test_main_job.py",
+    *(f"tests/vsync/{name}/" for name in ("core", "quorum", "ring", "services", "store", "types")),
+    "tests/vsync/test_wire.py",
+    *(f"tests/dlm/{name}/" for name in ("node", "table", "types")),
+)
+
+
+def is_about_timing(item):
+    """A test that needs the machine for itself is always about timing."""
+    return any(item.get_closest_marker(name) for name in ("timing", "alone"))
+
+
+def is_live(item):
+    return is_about_timing(item) or any(item.get_closest_marker(name) for name in ("live", "smoke"))
+
+
+def tiers_of(item):
+    """Each test is in exactly one of the three tiers. The quick tests are a part of the gate."""
+    if item.get_closest_marker("smoke"):
+        if is_about_timing(item):
+            raise pytest.UsageError(f"{item.nodeid} cannot be in the gate, because it is about timing")
+    elif is_live(item):
+        return {"live"}
+    elif item.get_closest_marker("long"):
+        return {"simulators"}
+    return {"gate", "quick"} if item.nodeid.startswith(QUICK) else {"gate"}
+
+
+def pytest_configure(config):
+    """Without a path or a selection of its own, pytest runs the gate."""
+    option = config.option
+    if config.args_source is not pytest.Config.ArgsSource.TESTPATHS:
+        return
+    if not (option.tier or option.markexpr or option.keyword):
+        option.tier = "gate"
+    if option.tier == "quick":
+        config.args = [os.path.relpath(Path(ROOT, place)) for place in QUICK]
+
+
+def pytest_collection_modifyitems(config, items):
+    if tier := config.option.tier:
+        config.hook.pytest_deselected(items=[item for item in items if tier not in tiers_of(item)])
+        items[:] = [item for item in items if tier in tiers_of(item)]
