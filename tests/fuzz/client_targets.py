@@ -14,8 +14,7 @@ from dlm.errors import InvalidRequest
 from dlm.protocol import idle_page
 from dlm.protocol.modes import EX
 from dlm.protocol.permits import Size
-from dlm.recipes import barrier, counter, election, former_barrier, semaphore
-from dlm.recipes.former_semaphore import FormerRecipe
+from dlm.recipes import counter, election, semaphore
 from dlm.recipes.notifier import Membership
 from dlm.tooz_driver.encoding import Record
 from tests.fuzz.freezing import frozen
@@ -204,10 +203,9 @@ class ValueBlocks(Target):
     inputs, errors, msgpack_at = 600_000, (InvalidRequest,), None
 
     def prepare(self):
-        self.barrier = former_barrier.FormerRecipe(barrier.Barrier(None, "x", 2))
+        permits = semaphore.Semaphore(None, "x", 2)
         readers = {
-            barrier.STATE.pack(barrier.MAGIC, 2, 2**64 - 2): self._generation,
-            Size(2, False).recorded(b""): FormerRecipe(semaphore.Semaphore(None, "x", 2))._agree,
+            Size(2, False).recorded(b""): lambda held: permits._mismatch(held.value),
             election.LEADER_HEAD.pack(1, 2, 3) + "wéb".encode(): election.leader_in,
             b"-12": lambda held: counter.Counter(None, "x")._number(held.value),
             Record(1, 2, 3, b"x").pack(): lambda held: Record.read(held.value),
@@ -216,12 +214,9 @@ class ValueBlocks(Target):
         self.seeds = [bytes([number]) + each for number, each in enumerate(readers)]
 
     def take(self, data):
-        return bool(self.readers[sum(data[:1]) % 5](SimpleNamespace(value=data[1:], value_valid=True)))
-
-    def _generation(self, gate):
-        known, generation = self.barrier._state(gate)
-        barrier.STATE.pack(barrier.MAGIC, 2, generation + 1)  # the last party can write the next one
-        return known
+        return bool(
+            self.readers[sum(data[:1]) % len(self.readers)](SimpleNamespace(value=data[1:], value_valid=True))
+        )
 
 
 class GroupMessages(Target):
@@ -251,6 +246,6 @@ class GroupMessages(Target):
         Membership().on_push(kind, data)
         if kind == "view":
             View._from_dict({"members": [], **data})
-        elif kind not in ("claim", "denied"):  # only the library of 0.6.0 reads a claim
+        elif kind != "denied":
             found = messages_of(data) if kind == "messages" else [Message._from_dict(data)]
             assert all(type(message.data) is bytes for message in found)

@@ -26,11 +26,10 @@ from typing import TYPE_CHECKING, Protocol
 
 import msgpack
 
-from dlm.protocol.modes import COMPATIBLE, MODES, NAMES, NONE, NOORDER, NOQUEUE, PARTY, PERMIT, PW
+from dlm.protocol.modes import COMPATIBLE, MODES, NAMES, NONE, NOORDER, NOQUEUE, PW
 from dlm.table import bodies, multilock
 from dlm.table.copies.backlog import HeldBack, Installed
 from dlm.table.copies.provisional import PROVISIONAL_ASIDE
-from dlm.table.copies.surviving_state import all_upgraded
 from dlm.table.deadlocks import breaking as deadlock
 from dlm.table.grants.lock import Key, Lock, LockEffects, State, Step
 from dlm.table.grants.permits import ANCHOR
@@ -208,9 +207,7 @@ def watch_queues(node: int, locker: DlmService) -> None:
     def enter(installed: Installed) -> None:
         table, view = locker.table, installed.view
         before = _places(table)
-        # Beside a node of 0.6.0, waiting permits and parties are dismissed, and continue with the former recipes.
-        loose = NOORDER | NOQUEUE | (0 if all_upgraded(view) else PERMIT | PARTY)
-        free = _with_flags(table, loose) | _asked(installed.held) if before else set()
+        free = _with_flags(table, NOORDER | NOQUEUE) | _asked(installed.held) if before else set()
         lives = {each: member.ring for each, member in table.members.items()}
         backlog = locker.replica.backlog
 

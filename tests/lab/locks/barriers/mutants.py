@@ -11,8 +11,6 @@ from collections.abc import Sequence
 from dlm.node.locks.operations import Operations
 from dlm.node.locks.replies import Replies
 from dlm.node.restarts.saving import Saving
-from dlm.table import table
-from dlm.table.copies import surviving_state
 from dlm.table.grants import barriers
 from dlm.table.grants.resource import Resource
 from tests.lab.locks.barriers.seeds import run_seed
@@ -39,17 +37,7 @@ MUTANTS = (
         (Operations._time_out, "granted and not request.flags & PARTY", "granted")),
     Mutant("an evicted party arrives again", "BARRIER-TOGETHER",
         (Operations._end_busy, "elif handle.sent and", "elif False and")),
-    Mutant("the table counts parties beside those of 0.6.0", "BARRIER-HANG",
-        (barriers.arrive, "if not all(", "if False and not all(")),
-    Mutant("a party of 0.6.0 queues behind the table's parties", "BARRIER-HANG",
-        (Resource.lock, "barriers.dismiss(self, out)", "pass")),
-    Mutant("a party is sent beside a node of 0.6.0", "BARRIER-FORMER",
-        (Operations._arrive, "replica.upgraded_view", "replica.primary")),
-    Mutant("a party counts in a later view", "BARRIER-FORMER",
-        (table.on_arrive, "if tuple(view) != table.ring:", "if False:")),
-    Mutant("parties still wait when a node of 0.6.0 joins", "BARRIER-FORMER",
-        (surviving_state._enter, "yield from table.dismissing_parties(done.effects)", "pass")),
-    Mutant("a saved table has waiting parties", "BARRIER-FORMER",
+    Mutant("a saved table has waiting parties", "BARRIER-SAVED",
         (Saving.pieces, "sum(table.dismissing_parties([]))", "pass")),
 )  # fmt: skip
 

@@ -11,7 +11,6 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Any
 
 from dlm import errors
 from dlm.client.aio.recipes import AsyncBarrier
@@ -22,13 +21,6 @@ from tests.lab.locks.programs.program import Program
 from vsync.testing.evs_views import Violation
 
 EXPECTED = (Interrupted, errors.LockTimeout, errors.LockLost, errors.NotConnected)
-
-
-class FormerBarrier(AsyncBarrier):
-    """That of a library of 0.6.0."""
-
-    async def _through(self, *_: Any) -> None:
-        return None
 
 
 @dataclass(eq=False)
@@ -50,9 +42,9 @@ class Meeting:
         """How often it must have opened."""
         return max(self.numbers.values(), default=0)
 
-    async def attend(self, program: Program, is_former: bool, timeout: float | None, stay_us: int | None) -> None:
+    async def attend(self, program: Program, timeout: float | None, stay_us: int | None) -> None:
         """Be a party; with ``stay_us`` that of a double barrier. Raises ``Violation``."""
-        barrier = (FormerBarrier if is_former else AsyncBarrier)(program.client, self.name, self.parties)
+        barrier = AsyncBarrier(program.client, self.name, self.parties)
         claims, before = Claims(), self.upheavals()
         self.started += 1
         self.waiting.append(program)
@@ -74,7 +66,7 @@ class Meeting:
             claims._abandon()
 
     def _passed(self, passage: Passage) -> None:
-        self.met["passed by the table" if len(passage._gate.value) != 16 else "passed by the former recipe"] += 1
+        self.met["passed"] += 1
         self.numbers[passage.number] += 1
         if passage.number >= self.parties or self.openings * self.parties > self.started:
             raise Violation("BARRIER-EARLY", f"{self}: {self.started} calls have got {dict(self.numbers)}")

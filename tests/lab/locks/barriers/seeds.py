@@ -27,7 +27,7 @@ from vsync.types.views import QuorumConfig
 PROG = "python -m tests.lab.locks.barriers"
 EPISODES = (
     "power_cut", "crash", "stop", "partition", "isolate", "downgrade", "suspend", "kill_party", "meet",
-    "cut_opening", "race_timeouts", "rejoin_former", "crash_party", "stop_around",
+    "cut_opening", "race_timeouts", "rejoin", "crash_party", "stop_around",
 )  # fmt: skip
 
 
@@ -87,7 +87,6 @@ class Episodes(Faults):
         stays, *rest = self.hosts
         self.world.arrive(self.world.new_meeting(2), [stays])
         self.world.wait(0.1)
-        self.guarantee.disturbed()
         self.leave(rest)
         self.start(rest)
         self._work()
@@ -101,20 +100,17 @@ class Episodes(Faults):
             self.world.arrive(meeting)
         self.world.wait(0.1)
 
-    def rejoin_former(self) -> None:
-        """A node returns with 0.6.0 while parties keep arriving."""
+    def rejoin(self) -> None:
+        """A node restarts while parties keep arriving, so that its view overtakes some of them."""
         self._regroup()
-        self.guarantee.is_upgraded = False
-        self.guarantee.disturbed()
-        self._restart(host := self.hosts[0], is_former=True)
-        self.guarantee.downgraded()
+        self.leave([host := self.hosts[0]])
+        host.start()
         meeting = self.world.new_meeting(8)
         for _ in range(20):
             self.world.arrive(meeting, self.others([host]))
             if self.world.wait(0.01, lambda: host.view and host.view.primary):
                 break
         self._regroup()
-        self._upgrade()
 
     def suspend(self) -> None:
         """A program is stopped."""

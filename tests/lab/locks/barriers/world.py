@@ -1,7 +1,7 @@
 """The cluster of a seed, whose programs meet at barriers.
 
-BARRIER-FORMER  A node of 0.6.0 never has a table with a party in it, and no saved table has one.
-BARRIER-HANG    In a calm cluster, a barrier opens when its last party arrives.
+BARRIER-SAVED  A saved table has no waiting party, because the last release expects none.
+BARRIER-HANG   In a calm cluster, a barrier opens when its last party arrives.
 """
 
 from __future__ import annotations
@@ -35,7 +35,6 @@ class World(facts.World):
         self.guests: list[Program] = []
         self._views = 0
         super().__init__(plan, trace)
-        self._former_share = self.rng.choice([0, 0, 0, 0.1, 0.5])  # of the parties: those with the library of 0.6.0
 
     # -- hooks of the simulator
 
@@ -46,11 +45,6 @@ class World(facts.World):
             sum(saved.load(table := Table(node.id)))
             self.met["saved table read"] += 1
             _require_no_party(table, f"the saved table of node {node.id}")
-
-    def carried_out(self, node: SimNode) -> None:
-        """The simulated node of 0.6.0 has today's rules, so it would not fail by itself."""
-        if node.former and node.id in self.lockers:
-            _require_no_party(self.lockers[node.id].table, f"node {node.id}, which runs 0.6.0,")
 
     def close(self) -> None:
         """End the parties too."""
@@ -97,15 +91,15 @@ class World(facts.World):
         stay_us: int | None = None, limit: int | None = None,
     ) -> None:  # fmt: skip
         """Start a party, which is cancelled after ``limit`` µs."""
-        program, is_former = self._guest(hosts), self.rng.random() < self._former_share
+        program = self._guest(hosts)
 
         async def attend() -> None:
-            call = meeting.attend(program, is_former, timeout, stay_us)
+            call = meeting.attend(program, timeout, stay_us)
             await (call if limit is None else program.process.interrupted_after(limit, call))
             self.say(f"{program}: {meeting} has {dict(meeting.numbers)}, and {len(meeting.waiting)} wait")
             self._step("told")
 
-        self.say(f"{program} arrives at {meeting}: former {is_former}, timeout {timeout}, stay {stay_us}")
+        self.say(f"{program} arrives at {meeting}: timeout {timeout}, stay {stay_us}")
         program.process.spawn(attend)
 
     def _misuse(self, meeting: Meeting) -> None:
@@ -155,4 +149,4 @@ def _require_no_party(table: Table, where: str) -> None:
     queued = [lock.flags for locks in table.waits.queued.values() for lock in locks]
     postponed = [op.flags for key in table.handovers for op in table.names[key].postponed if op.kind == LOCK]
     if any(flags & PARTY for flags in queued + postponed):
-        raise Violation("BARRIER-FORMER", f"{where} has a waiting party")
+        raise Violation("BARRIER-SAVED", f"{where} has a waiting party")

@@ -124,7 +124,7 @@ class Call:
         return self._rng.choice([None, None, self._lease / SECOND])
 
     async def _pin(self, held: AsyncHeld, on: bool) -> None:
-        """Like the library of 0.6.0, repeat the request until it has taken effect."""
+        """Repeat the request until it has taken effect."""
         while True:
             held.check()
             reply = held._session.request("pin", {"h": held._serial, "on": on})

@@ -31,7 +31,7 @@ class Episodes(Faults):
         self.world.insist("the end of all calls", lambda: not self.world.calls, self.help_out)
         for host in self.hosts:
             self._prompt(Call.lock, host, is_judged=False)
-        return not self.cluster.options.links.loss and self.guarantee.is_upgraded and not self.world.plan.diskless
+        return not self.cluster.options.links.loss and not self.world.plan.diskless
 
     def _prompt(self, way: Way, host: SimNode, is_judged: bool = True) -> None:
         call = self.world.call(way, host, USERS[0])

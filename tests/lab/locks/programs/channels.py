@@ -12,6 +12,7 @@ from dlm.node.service import DlmService
 from tests.lab.locks.programs.door import SILENT_LEASES, Door, LocalEnd, NodeEnd, RemoteEnd
 from tests.lab.locks.programs.process import Process
 from tests.lab.locks.programs.wire import END, Frame, Wire
+from tests.lab.ring.simulator.former_release import FormerCore
 from vsync.errors import ProtocolError
 from vsync.ipc.channel import Channel
 from vsync.ipc.lease_page import clock_changed, clock_shift
@@ -44,7 +45,7 @@ class SimChannel(Channel):
         self.welcome = {
             "session": end.number, "node": {"id": node.id, "name": f"n{node.id}"},
             "lease_us": node.core.config.timing.lease, "wanted": end.door.wants_clients(),
-            **({} if node.former else {"version": vsync.__version__}),
+            "version": FormerCore.version if node.former else vsync.__version__,
         }  # fmt: skip
         self._seat = seat
         self._sending = True

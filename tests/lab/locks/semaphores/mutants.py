@@ -11,7 +11,6 @@ from collections.abc import Sequence
 from dlm.node.locks.operations import Operations
 from dlm.node.locks.parked_locks import ParkedLocks
 from dlm.node.restarts.saving import Saving
-from dlm.table.copies import surviving_state
 from dlm.table.grants import permits
 from dlm.table.table import Table
 from tests.lab.locks.semaphores.seeds import run_seed
@@ -35,14 +34,6 @@ MUTANTS = (
         (ParkedLocks.run, "modes.add(EX)", "pass")),
     Mutant("permits: a waiter of a smaller size holds up the others", "N4",
         (permits._first_waiter, "in gate.waiting", "in gate.waiting[:1]")),
-    Mutant("permits: a request of 0.6.0 stays behind one that has left", "N4",
-        (permits._scan, FIRST, "return")),
-    Mutant("permits: a request counts in another view", "N5",
-        (permits.on_request, "tuple(view) == table.ring", "True")),
-    Mutant("permits: a request is sent beside a node of 0.6.0", "N5",
-        (Operations._ask_for_permit, "self._replica.upgraded_view", "self._replica.primary")),
-    Mutant("permits: a node of 0.6.0 gets the anchors", "N6",
-        (surviving_state._enter, "yield from table.removing_anchors(done.effects)", "pass")),
     Mutant("permits: the anchors are saved", "N6",
         (Saving.pieces, "sum(table.removing_anchors([]))", "pass")),
     Mutant("permits: a restart of all nodes forgets the size", "N7",

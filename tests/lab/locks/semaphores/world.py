@@ -1,13 +1,14 @@
 """The cluster of a seed, whose programs share a semaphore. The rules for holders and fences judge each permit.
 
-PERMIT-LIMIT   The number of a permit is below the size that its caller has named.
-PERMIT-HANG    In a calm cluster, each caller gets a permit once the holders have released theirs or have died.
-PERMIT-FORMER  Neither a node of 0.6.0 nor a saved table ever has an anchor, or a request for a permit.
+PERMIT-LIMIT  The number of a permit is below the size that its caller has named.
+PERMIT-HANG   In a calm cluster, each caller gets a permit once the holders have released theirs or have died.
+PERMIT-SAVED  A saved table has no anchor and no request for a permit, because the last release expects none.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -18,6 +19,7 @@ from dlm.protocol.modes import PERMIT
 from dlm.protocol.permits import MISMATCH, Size
 from dlm.table.grants.permits import ANCHOR
 from dlm.table.table import Table
+from dlm.types.locks import Mode
 from tests.lab.locks.facts import world as facts
 from tests.lab.locks.facts.plan import Plan
 from tests.lab.locks.programs.plugin import USERS
@@ -31,20 +33,12 @@ from vsync.types.views import ClusterConfig
 EXPECTED = (Interrupted, errors.LockTimeout, errors.LockLost, errors.NotConnected)
 
 
-class FormerSemaphore(AsyncSemaphore):
-    """That of a library of 0.6.0."""
-
-    async def _from_table(self, *_: Any) -> None:
-        return None
-
-
 @dataclass(eq=False)
 class Use:
     """One call of ``acquire``. Without ``hold_us``, it has its permit until ``World.release``."""
 
     size: Size
     name: str = "s"
-    is_former: bool = False
     timeout: float | None = None
     cancel_us: int | None = None
     hold_us: int | None = None
@@ -64,7 +58,6 @@ class World(facts.World):
         self._programs: dict[Use, Program] = {}
         super().__init__(plan, trace)
         self.permits = self.rng.choice([1, 2, 3])
-        self._former_share = self.rng.choice([0, 0, 0.2, 0.6])  # of the calls: those with the library of 0.6.0
         self._resizing_share = self.rng.choice([0, 0.3])
 
     # -- hooks of the simulator
@@ -85,11 +78,6 @@ class World(facts.World):
             self.met["saved table read"] += 1
             _require_plain(table, f"the saved table of node {node.id}")
 
-    def carried_out(self, node: SimNode) -> None:
-        """The simulated node of 0.6.0 has today's rules, so it would not fail by itself."""
-        if node.former and node.id in self.lockers:
-            _require_plain(self.lockers[node.id].table, f"node {node.id}, which runs 0.6.0,")
-
     def close(self) -> None:
         """End the callers too."""
         super().close()
@@ -100,15 +88,28 @@ class World(facts.World):
 
     def burst(self, hosts: Sequence[SimNode] = ()) -> None:
         """Start a few calls within some milliseconds."""
+        if self.callers and self.rng.random() < 0.3:
+            self._lock_directly(self.rng.choice(self.callers))
         for _ in range(self.rng.randint(3, 8)):
             self.cluster.scheduler.after(self.rng.randint(0, 8_000), self._random_call, hosts)
+
+    def _lock_directly(self, program: Program) -> None:
+        """Lock the gate or a permit for a moment, as the last release can. A new name becomes private."""
+        name = self.rng.choice(["s/permits", "s/permits", "s/permits/0"])
+
+        async def lock() -> None:
+            with suppress(Interrupted, errors.DLMError):
+                call = program.client.acquire(name, Mode.EX, cache=False)
+                (await program.process.interrupted_after(self.timing.lease, call))._abandon()
+
+        if program.process.alive:
+            program.process.spawn(lock)
 
     def _random_call(self, hosts: Sequence[SimNode]) -> None:
         rng, lease = self.rng, self.timing.lease
         is_resized = rng.random() < self._resizing_share
         use = Use(
             Size(rng.randint(1, self.permits + 2) if is_resized else self.permits, is_resized),
-            is_former=rng.random() < self._former_share,
             timeout=rng.choice([None, None, None, 0, rng.randint(1, 8_000) / SECOND, lease / SECOND]),
             cancel_us=rng.randint(1, rng.choice([100, 10_000])) if rng.random() < 0.25 else None,
             hold_us=rng.randint(1, rng.choice([1_000, 5_000, 5_000, lease])),
@@ -130,8 +131,9 @@ class World(facts.World):
         return use
 
     async def _use(self, program: Program, use: Use) -> None:
-        kind = FormerSemaphore if use.is_former else AsyncSemaphore
-        semaphore = kind(program.client, use.name, use.size.permits, None, use.keep, use.size[1], use.max_hold)
+        semaphore = AsyncSemaphore(
+            program.client, use.name, use.size.permits, None, use.keep, use.size[1], use.max_hold
+        )
         call = semaphore.acquire(use.timeout)
         try:
             permit = await (program.process.interrupted_after(use.cancel_us, call) if use.cancel_us else call)
@@ -152,8 +154,7 @@ class World(facts.World):
     def _granted(self, program: Program, use: Use, permit: AsyncPermit) -> None:
         use.permit, use.outcome = permit, "ok"
         self.say(f"{program} has {permit}")
-        self.met["granted by the table" if permit._gate is None else "granted by the former recipe"] += 1
-        self.met["granted beyond the former size"] += permit.number >= self.permits
+        self.met["granted beyond the usual size"] += permit.number >= self.permits
         if permit.number >= use.size.permits:
             raise Violation("PERMIT-LIMIT", f"{program} has {permit}, but has asked for {use.size}")
         program.got(permit.held, use.max_hold)
@@ -179,4 +180,4 @@ def _require_plain(table: Table, where: str) -> None:
     if ANCHOR in table.waits.locks or any(
         lock.flags & PERMIT for own in table.waits.queued.values() for lock in own
     ):
-        raise Violation("PERMIT-FORMER", f"{where} has an anchor, or a request for a permit")
+        raise Violation("PERMIT-SAVED", f"{where} has an anchor, or a request for a permit")

@@ -6,7 +6,6 @@ Each outage has new holders, which have had time to get their tickets.
 from __future__ import annotations
 
 from collections.abc import Callable
-from random import Random
 
 from dlm.protocol import restart_limits
 from tests.lab.locks.programs.beliefs import Belief
@@ -36,7 +35,6 @@ class Outages(Episodes):
         self.running, self._judges = True, judges
         self._holders: list[Outlasting] = []
         self._names = 0
-        self._aimed = Random(f"swarm/aimed visits/{plan.seed}")
 
     def _play(self) -> Steps:
         rng = self._rng
@@ -45,7 +43,7 @@ class Outages(Episodes):
             node = rng.choice(self._nodes)
             self._start_holders(node, are_remote=word in ("freeze", "cut"))
             yield rng.choice([LEASE // 3, *[7 * LEASE // 4] * 5])
-            if rng.random() < (0.6 if self._nodes[-1].former else 0.15):
+            if rng.random() < 0.25:
                 yield from self._change_answer()
             yield from getattr(self, "_outage_" + word)(node)
             self._cluster.heal()
@@ -57,8 +55,8 @@ class Outages(Episodes):
                 task.is_done = rng.random() < 0.7
             if self._plan.mixed and self._nodes[-1].former and rng.random() < 0.6:
                 yield from self._upgrade(self._nodes[-1])
-        if self._aimed.random() < 0.3 and not self._nodes[-1].former:  # beside 0.6.0 this can cost a lock
-            yield from self._crash_after_restart(self._aimed.choice(self._nodes))
+        if self._rng.random() < 0.3:
+            yield from self._crash_after_restart(self._rng.choice(self._nodes))
 
     def _crash_after_restart(self, node: SimNode) -> Steps:
         """A node falls silent while it takes the keep time from the locks that its programs have resumed."""
@@ -66,7 +64,7 @@ class Outages(Episodes):
         yield 7 * LEASE // 4
         yield from self._stop(node)
         node.start()
-        frames_left = self._aimed.randint(1, 3)
+        frames_left = self._rng.randint(1, 3)
 
         def is_lost(source: int, destination: int, frame: bytes) -> bool:
             nonlocal frames_left
@@ -118,8 +116,8 @@ class Outages(Episodes):
             delay = rng.choice([rng.randint(1, length), max(length - rng.randint(LEASE // 4, LEASE), 1)])
             self._cluster.scheduler.after(delay, self._visit, belief, rng.choice(others), rng.choice(VISITS))
         for style, delay in (("wait", LEASE // 4), ("break", length - LEASE // 2)):  # these need their moment
-            if wanted and self._aimed.random() < 0.3:
-                belief, node = self._aimed.choice(wanted), self._aimed.choice(others)
+            if wanted and self._rng.random() < 0.3:
+                belief, node = self._rng.choice(wanted), self._rng.choice(others)
                 self._cluster.scheduler.after(delay, self._visit, belief, node, style)
         yield rng.randint(1, length // 2)
         if rng.random() < 0.1:

@@ -16,7 +16,6 @@ class Faults(Operator):
         world, plan = self.world, self.world.plan
         for host in self.hosts:
             host.has_state_dir, host.former = host.id not in plan.diskless, plan.upgrades
-        self.guarantee.is_upgraded = not plan.upgrades
         self.start(self.hosts)
         if plan.upgrades or self.rng.random() < 0.9:  # otherwise the faults meet the first views
             self.mend()
@@ -105,7 +104,6 @@ class Faults(Operator):
         if self.rng.random() < 0.5:
             self.kill(self._some())
         else:
-            self.guarantee.disturbed()
             for host in (some := self._some()):
                 host.crash_soon()
             self.world.wait(1, lambda: not any(each.up for each in some))
@@ -114,7 +112,6 @@ class Faults(Operator):
     def stop(self) -> None:
         """Some or all nodes stop gracefully, and most of them return."""
         self._busy()
-        self.guarantee.disturbed()
         self.leave(some := self.rng.choice([self.hosts, self._some()]))
         self.start(each for each in some if self.rng.random() < 0.8)
         self._work()
@@ -220,12 +217,10 @@ class Faults(Operator):
     # -- releases
 
     def _upgrade(self) -> None:
-        """Upgrade one node after another. That keeps all facts, unless the last node alone has had the table."""
+        """Upgrade one node after another, calmly or between other faults."""
         is_calm = self.rng.random() < 0.6
         for host in [each for each in self.hosts if each.former]:
             self._busy()
-            if len(self.cluster.nodes) == 1 or self.cluster.options.links.loss or self.world.plan.diskless:
-                self.guarantee.disturbed()
             if not is_calm:
                 self.rng.choice([self.power_cut, self.crash, self.sicken, self._work])()
             self._restart(host, is_former=False)
@@ -244,14 +239,10 @@ class Faults(Operator):
             self.probe(host)
 
     def downgrade(self) -> None:
-        """Some nodes go back to 0.6.0, and are then upgraded again."""
+        """Some nodes go back to the last release, and are then upgraded again."""
         self._regroup()
-        self.guarantee.is_upgraded = False
-        if len(self.cluster.nodes) == 1 or self.cluster.options.links.loss or self.world.plan.diskless:
-            self.guarantee.disturbed()
         for host in self._some():
             self._restart(host, is_former=True)
-            self.guarantee.downgraded()
             self._regroup()
         self._upgrade()
 

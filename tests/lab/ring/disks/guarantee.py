@@ -3,14 +3,13 @@
 FACT-OUTDATED, STATE-OUTDATED  Calls raise ``outdated``, ``StateLost`` or ``no_state_dir`` only with a cause.
 
 Most losses must be reported, so the histories still count after them. A loss may be silent only in a *gap*: when an
-operator accepts it, when no disk remembers the cluster, when the table may be lost beside a node of 0.6.0, and
-under the policies that promise nothing. Each gap ends an *era*, and the programs then continue with other names.
+operator accepts it, when no disk remembers the cluster, and under the policies that promise nothing. Each gap ends
+an *era*, and the programs then continue with other names.
 """
 
 from __future__ import annotations
 
 from tests.lab.ring.simulator.cluster import SimCluster
-from tests.lab.ring.simulator.former_release import FormerCore
 from tests.lab.ring.simulator.host import SimNode
 from vsync.testing.evs_views import Violation
 
@@ -24,7 +23,6 @@ class Guarantee:
         self.gaps: set[object] = set() if cluster.options.quorum.policy not in ("two_node", "none") else {"policy"}
         self.cause = ""  #: why facts may be outdated
         self.is_reported = False  #: a program has got ``outdated``, and the operator has not reacted yet
-        self.is_upgraded = True  #: a change has been confirmed since the last process of 0.6.0 has ended
         #: The policy may count only the members of the last view.
         self.has_few_voters = cluster.options.quorum.policy in ("last_man_standing", "manual")
         self.has_named_some = False  #: under ``manual``, an operator has left nodes out
@@ -46,31 +44,9 @@ class Guarantee:
 
     # -- the faults
 
-    def disturbed(self) -> None:
-        """A fault begins that may cost the table."""
-        if not self.is_upgraded:
-            self.open_gap("upgrade")
-            self.cause = "the table may have been lost beside a node of 0.6.0"
-
-    def upgraded(self) -> None:
-        """A change that was asked for after the last upgrade has been confirmed."""
-        self.is_upgraded = True
-        self.close_gap("upgrade")
-
-    @property
-    def has_former_nodes(self) -> bool:
-        """True while a host runs 0.6.0, or will start it."""
-        return any(
-            node.former or (node.up and type(node.core) is FormerCore) for node in self._cluster.nodes.values()
-        )
-
     def has_copy(self, node: SimNode) -> bool:
         """True if its disk has a stamp."""
         return self._store in node.copies and node.copies[self._store].stamp is not None
-
-    def downgraded(self) -> None:
-        """A host has started 0.6.0, which outdates its copy."""
-        self.copy_lost()
 
     def copy_lost(self) -> None:
         """A host has lost its copy or its whole disk, or has joined without one."""

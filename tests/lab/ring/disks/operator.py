@@ -49,7 +49,6 @@ class Operator:
 
     def kill(self, hosts: Iterable[SimNode]) -> None:
         """Kill daemons in one instant."""
-        self.guarantee.disturbed()
         hosts = [each for each in hosts if each.up]
         for host in hosts:
             self.world.crashes(host)
@@ -77,7 +76,6 @@ class Operator:
 
     def split(self, hosts: list[SimNode]) -> None:
         """Cut these hosts off from the others."""
-        self.guarantee.disturbed()
         self.world.say(f"partition of {[each.id for each in hosts]}")
         self.cluster.partition({each.id for each in hosts}, {each.id for each in self.others(hosts)})
         self.is_split = True
@@ -115,7 +113,6 @@ class Operator:
     def change_nodes(self, verb: str, **args: Any) -> None:
         """Change the node list, and wait a while for that."""
         quorum, self.has_changed_nodes = self.cluster.checkers.quorum, True
-        self.guarantee.disturbed()
         before = quorum.node_list
         self.command("nodes", verb, **args)
         if self.world.wait(1, lambda: any(e.core.node_list != before for e in self.world.running())):
@@ -147,7 +144,7 @@ class Operator:
 
     def probe(self, host: SimNode) -> None:
         """Make a change until that succeeds, or until the cluster says that it cannot store any."""
-        world, is_upgraded = self.world, not self.guarantee.has_former_nodes
+        world = self.world
         probes = [world.probe(host)]
 
         def help_out() -> None:
@@ -156,8 +153,6 @@ class Operator:
                 probes.append(world.probe(host))
 
         world.insist(f"a change at node {host.id}", lambda: probes[-1].outcome in world.final_outcomes, help_out)
-        if is_upgraded and probes[-1].outcome == "ok":
-            self.guarantee.upgraded()
 
     def mend(self) -> None:
         """Repair everything, and wait until exactly the nodes of the list run and serve."""

@@ -96,15 +96,13 @@ class Stage(Plugin, ABC):
         """Watch its disk."""
         node.on_store = lambda store, step: self._stored(node, step) if store == self.store else None
         copy = node.copies.get(self.store)
-        self.say(f"node {node.id} starts with {'0.6.0' if node.former else copy and copy.stamp}")
+        self.say(f"node {node.id} starts with {copy and copy.stamp}{' and the last release' * node.former}")
 
     def stopped(self, node: SimNode) -> None:
         """A node without a state directory has lost its copy. One that has never stored any can look the same."""
         self.say(f"node {node.id} has ended")
         guarantee = self.guarantee
-        may_matter = node.id > self.plan.options.nodes or (
-            guarantee.has_few_voters and not guarantee.has_former_nodes
-        )
+        may_matter = node.id > self.plan.options.nodes or guarantee.has_few_voters
         if node.has_state_dir and (guarantee.has_copy(node) or not may_matter):
             self.guarantee.review()
         else:

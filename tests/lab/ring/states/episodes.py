@@ -143,7 +143,7 @@ class Episodes(Faults):
         """Replace all disks in turn, each when all nodes are ready. Under ``majority``, no loss is excused."""
         world = self.world
         self.mend()
-        if self.guarantee.has_former_nodes or world.plan.diskless:
+        if world.plan.diskless:
             return
         for host in [each for each in self.hosts if self.is_majority(self.others([each]))]:
             world.insist("the readiness of all nodes", self._are_ready, self.help_out)

@@ -29,13 +29,7 @@ MOST_PROGRAMS = 6
 
 
 class StatesGuarantee(Guarantee):
-    """Release 0.6.0 only delays the calls, because it cannot touch a stored state."""
-
-    def disturbed(self) -> None:
-        pass
-
-    def downgraded(self) -> None:
-        pass
+    """It knows one more cause of a reported loss."""
 
     def copy_lost(self) -> None:
         super().copy_lost()
@@ -233,10 +227,7 @@ class World(Stage):
             program.kill() if how == "kill" else program.close()
 
     def probe(self, host: SimNode) -> Call:
-        """Write. Beside a node of 0.6.0 that must wait, so it counts as done."""
-        if self.guarantee.has_former_nodes:
-            self.call(self.program_at(host), "write", self.timing.lease)
-            return Call("no write", "ok")
+        """Write."""
         return self.call(self.program_at(host), "write")
 
     def audit(self, host: SimNode, most: int | None = None) -> None:

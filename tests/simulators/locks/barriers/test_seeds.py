@@ -32,7 +32,7 @@ def met_by(seeds):
 def test_the_first_seeds_break_no_rule_and_meet_all_that_matters():
     met = met_by(range(1, 41))
     wanted = (
-        "passed by the table", "passed by the former recipe", "left together", "party: LockLost",
+        "passed", "left together", "party: LockLost",
         "party: LockTimeout", "saved table read", "table lost",
     )  # fmt: skip
     assert not [name for name in (*wanted, *EPISODES) if not met[name]]

@@ -25,7 +25,7 @@ def met_by(seeds):
 def test_the_first_seeds_break_no_rule_and_meet_all_that_matters():
     met = met_by(range(1, 31))
     wanted = (
-        "granted by the table", "granted by the former recipe", "granted beyond the former size", "order judged",
+        "call: ok", "granted beyond the usual size", "order judged",
         "size judged", "saved table read", "call: Interrupted", "call: LockLost", "call: LockTimeout",
     )  # fmt: skip
     assert not [name for name in (*wanted, *EPISODES) if not met[name]]
