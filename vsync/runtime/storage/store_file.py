@@ -9,6 +9,9 @@ The head has the format, the owner, the number of the transaction, the stamp, an
 because SQLite has none. SQLite also drops a damaged end of its log silently, which ``NAME.written`` reveals. A file
 that fails these checks is a lost disk: it may lack what this node has reported. Blocks are not read at the start;
 the key of each has its checksum.
+
+SQLite also reports a read that the disk has failed as corruption. A file therefore counts as corrupt only if the
+error repeats, although all its bytes can be read.
 """
 
 from __future__ import annotations
@@ -83,12 +86,15 @@ class StoreFile:
     def read(self) -> Copy:
         """Return the copy, or none if the file is missing or corrupt. Raises ``StateDirectoryError``."""
         with self._translated():
-            try:
-                return self._read()
-            except sqlite3.OperationalError:
-                raise  # such as a lack of permission, which says nothing about the content
-            except (sqlite3.DatabaseError, _Unusable) as error:
-                self._set_aside(error)
+            for is_repeated in (False, True):
+                try:
+                    return self._read()
+                except sqlite3.OperationalError:
+                    raise  # such as a lack of permission, which says nothing about the content
+                except (sqlite3.DatabaseError, _Unusable) as error:
+                    self._check_readable()
+                    if is_repeated:
+                        self._set_aside(error)
         return self.create(Copy(is_new=False))
 
     def create(self, copy: Copy) -> Copy:
@@ -123,16 +129,33 @@ class StoreFile:
     def _path(self, suffix: str) -> Path:
         return self._stem.with_suffix(suffix)
 
+    def _exists(self, suffix: str) -> bool:
+        """Raises ``OSError`` if the disk does not answer. Since Python 3.14, ``Path.exists`` returns False then."""
+        try:
+            self._path(suffix).stat()
+        except FileNotFoundError:
+            return False
+        return True
+
+    def _check_readable(self) -> None:
+        """Raise ``OSError`` unless all bytes can be read. This drops SQLite's lock, so disconnect first."""
+        for suffix in (".db", ".db-wal"):
+            with contextlib.suppress(FileNotFoundError), self._path(suffix).open("rb") as file:
+                while file.read(1 << 20):
+                    pass
+
     @contextlib.contextmanager
     def _translated(self) -> Iterator[None]:
         try:
             yield
         except (OSError, sqlite3.Error) as error:
-            text = f"file {self._path('.db')} cannot be used: {error}; make it writable, or free some disk space"
-            raise StateDirectoryError(text) from error
+            text = f"file {self._path('.db')} cannot be used: {error}"
+            raise StateDirectoryError(
+                f"{text}; make it writable, free some disk space, or check the disk"
+            ) from error
 
     def _connect(self) -> sqlite3.Connection:
-        if not self._path(".db").exists():  # closing another descriptor of the file would drop SQLite's lock
+        if not self._exists(".db"):  # closing another descriptor of the file would drop SQLite's lock
             self._path(".db").touch(0o600)
         db = sqlite3.connect(self._path(".db"), timeout=CLOSE_S, isolation_level=None)
         try:
@@ -145,7 +168,7 @@ class StoreFile:
         return db
 
     def _read(self) -> Copy:
-        if not self._path(".db").exists():
+        if not self._exists(".db"):
             raise _Unusable("it is missing")
         with contextlib.closing(self._connect()) as db:
             db.text_factory = bytes  # a damaged row may claim to be text
@@ -172,9 +195,9 @@ class StoreFile:
     def _set_aside(self, error: Exception) -> None:
         remedy = "this node fetches the content from the others"
         _log.error("copy_lost", path=str(self._path(".db")), error=str(error), remedy=remedy)
-        if not self._path(".db").exists():
+        if not self._exists(".db"):
             return
-        if self._path(".db.unusable").exists():  # a log without it is from an attempt that a crash has interrupted
+        if self._exists(".db.unusable"):  # a log without it is from an attempt that a crash has interrupted
             self._path(".db.unusable-wal").unlink(missing_ok=True)
             self._path(".db.unusable").unlink()
         with contextlib.suppress(FileNotFoundError):
@@ -191,9 +214,11 @@ class StoreFile:
     def _run(self) -> None:
         """The connection is a local variable: a forked child that closed it would delete its parent's log."""
         work, problem = self._work.get(), ""
+        suspect: _Work | None = None  # its last attempt has failed in a way that suggests corruption
+        has_failed_sync = False
         while work is not None:
             try:
-                if self._number and not self._path(".db").exists():
+                if self._number and not self._exists(".db"):
                     raise sqlite3.DatabaseError("it is missing")
                 with contextlib.closing(self._connect()) as db, self._open_written() as written:
                     while work is not None:
@@ -201,23 +226,40 @@ class StoreFile:
                             found = db.execute("SELECT value FROM blocks WHERE key = ?", (work[0].key,)).fetchone()
                             work[1](found[0] if found and type(found[0]) is bytes else None)
                         else:
+                            if has_failed_sync:
+                                _merge_log(db)
+                                has_failed_sync = False
                             self._write(db, written, work[0])
                             work[1](problem := "")
                         work = self._next_work(db)
             except (OSError, sqlite3.Error) as error:
                 if work is None or self._closed.is_set():
                     return
+                has_failed_sync |= getattr(error, "sqlite_errorcode", None) == sqlite3.SQLITE_IOERR_FSYNC
+                is_repeated = suspect is work
                 if isinstance(work[0], ReadBlock):
-                    _log.error("read_failed", path=str(self._path(".db")), error=str(error))
-                    work[1](None)
-                    work = self._next_work(None)
+                    suspect = work
+                    if is_repeated:
+                        _log.error("read_failed", path=str(self._path(".db")), error=str(error))
+                        work[1](None)
+                        work = self._next_work(None)
                     continue
                 if str(error) != problem:
                     _log.error("write_failed", path=str(self._path(".db")), error=str(error))
                 work[1](problem := str(error))
-                if type(error) is sqlite3.DatabaseError:  # its subclasses are for full disks and the like
+                suspect = work if self._suggests_corruption(error) else None
+                if is_repeated and suspect is not None:
                     work = self._start_over(work[0], error), work[1]
                 self._closed.wait(RETRY_S)
+
+    def _suggests_corruption(self, error: Exception) -> bool:
+        if type(error) is not sqlite3.DatabaseError:  # its subclasses are for full disks and the like
+            return False
+        try:
+            self._check_readable()
+        except OSError:
+            return False
+        return True
 
     def _write(self, db: sqlite3.Connection, written: BinaryIO, write: WriteRows) -> None:
         self._commit(db, write)
@@ -287,6 +329,15 @@ class StoreFile:
                 del rows[key]
             else:
                 rows[key] = value
+
+
+def _merge_log(db: sqlite3.Connection) -> None:
+    """Copy the log into the database, and empty it.
+
+    Linux marks the pages of a failed sync as clean, so they can be read, but may never reach the disk. After a
+    power cut, SQLite would drop the log from that gap on, with every write that was confirmed since.
+    """
+    db.execute("PRAGMA wal_checkpoint(TRUNCATE)")
 
 
 def _statements(table: str, changes: Mapping[bytes, bytes | None]) -> Iterator[tuple[str, Sequence[bytes]]]:

@@ -111,6 +111,7 @@ def test_a_file_that_becomes_corrupt_is_replaced_and_its_blocks_are_reported_los
     with closing(Started(tmp_path)) as node:
         os.truncate(path, 5 * 4096)
         assert "malformed" in node.write({new: data})
+        assert "malformed" in node.results.get(timeout=30)  # once could have been a failed read
         assert (node.results.get(timeout=30), node.wipes) == ("", 1)
         assert (node.read(new), node.read(lost)) == (data, None)
     with closing(Started(tmp_path)) as node:
