@@ -131,6 +131,7 @@ def load_site(file: str, all_keys: bool = True) -> Site:
         _timers(root.table("timing"), Timing())
         _rules(root, SharedSettings(), True)
         read_groups(root.table("group"))
+        _states(root.table("states"))
         read_remote(root.table("remote"))
         _sections(root)
         root.end()

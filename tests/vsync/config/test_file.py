@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from vsync.config.file import load, with_paths
+from vsync.config.file import load, load_site, with_paths
 from vsync.errors import ConfigError
 from vsync.transport.cluster_key import create_key_file
 from vsync.types.settings import Settings
@@ -192,6 +192,13 @@ def test_the_limits_of_states(tmp_path: Path) -> None:
     limits = "[states]\nstate_mb = 5\nuser_mb = 50\nuser_states = 2"
     found = load(write(tmp_path, GOOD + limits)).cluster.sections["states"]
     assert found == {"state_mb": 5, "user_mb": 50, "user_states": 2}
+
+
+def test_a_host_with_seeds_accepts_and_checks_the_limits_of_states(tmp_path: Path) -> None:
+    text = '[cluster]\nname = "prod"\n[states]\nstate_mb = '
+    assert load_site(str(write(tmp_path, text + "200"))).cluster == "prod"
+    with pytest.raises(ConfigError, match="state_mb"):
+        load_site(str(write(tmp_path, text + "0")))
 
 
 @pytest.mark.parametrize(
