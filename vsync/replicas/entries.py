@@ -44,6 +44,16 @@ _pack_plain: Callable[[Any], bytes] = (
 )
 
 
+class FrozenChunks:
+    """A result of ``save`` that no later write changes, so it can be consumed while writes are applied."""
+
+    def __init__(self, chunks: Iterator[bytes]) -> None:
+        self._chunks = chunks
+
+    def __iter__(self) -> Iterator[bytes]:
+        return self._chunks
+
+
 class Entries:
     """Values are kept packed: no program can change one by accident, and a copy of all is cheap."""
 
@@ -119,9 +129,10 @@ class Entries:
         for key, packed in old.items():
             self._tell(key, packed, new[key])
 
-    def save(self) -> Iterator[bytes]:
+    def save(self) -> FrozenChunks:
         """Return the state as of now. It is packed while it is stored."""
-        return map(msgpack.Packer().pack, (self if self.staged is None else self.staged)._packed.copy().items())
+        packed = (self if self.staged is None else self.staged)._packed.copy()
+        return FrozenChunks(map(msgpack.Packer().pack, packed.items()))
 
     def load(self, state: bytes) -> None:
         """Replace the state, and tell of each difference."""

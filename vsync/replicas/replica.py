@@ -96,7 +96,7 @@ class Replica(BaseReplica):
         apply: Called as ``apply(data)`` to apply one write to the state. It must have the same effect at every
             member. Its return value or exception is passed to the writer.
         save: Called as ``save()`` to return the state as bytes, or as an iterable of bytes. An iterable is consumed
-            later, so it must be a snapshot that later writes do not affect.
+            before the next write is applied, so ``save`` may be a generator.
         load: Called as ``load(data)`` to replace the state with one that ``save`` produced. If it raises an
             exception, the replica falls back to the previous checkpoint.
         permissions: The permissions of a new state, which belongs to this user and group. The default is

@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 import msgpack
 
 from vsync.replicas.applier import Applier
+from vsync.replicas.entries import FrozenChunks
 from vsync.replicas.link import CONTENDED, Answer, Asker, Link, Place
 
 PIECE_BYTES = 256 << 10
@@ -77,7 +78,11 @@ class Upload:
 
     def _take_piece(self) -> None:
         if self._pieces is None:
-            self._base, self._pieces = self._applier.index, pieces_of(self._contents())
+            self._base, contents = self._applier.index, self._contents()
+            pieces = pieces_of(contents)
+            # Writes are applied between the pieces. A generator that read the program's state then would put them
+            # into the checkpoint, and each member that loads it would apply them again from the log.
+            self._pieces = pieces if isinstance(contents.state, bytes | FrozenChunks) else iter(list(pieces))
         if not self._piece:
             self._piece, is_extra = next(self._pieces, (b"", False))
             self._extra += is_extra

@@ -90,6 +90,24 @@ def test_a_save_that_returns_the_live_bytearray_has_each_write_once(nodes, name)
     assert (second.loaded, second.text) == ([bytes(5000)], first)
 
 
+def test_a_save_that_is_a_generator_has_each_write_once(nodes, name, monkeypatch):
+    monkeypatch.setattr(upload, "PIECE_BYTES", 20)
+    first, second = bytearray(), Log()
+
+    def save():
+        if len(first) == 1000:
+            one.submit(b"during the upload")
+        for byte in first:
+            yield bytes([byte])
+
+    with vsync.Replica(nodes[1], name, apply=first.extend, save=save, load=len) as one:
+        one.write(bytes(1000), WAIT)
+        until(lambda: len(first) > 1000)
+    with second.open(nodes[2], name) as two:
+        two.sync(WAIT)
+    assert (second.loaded, second.text) == ([bytes(1000)], first)
+
+
 @pytest.mark.parametrize("save", [lambda: "text", lambda: 1 / 0], ids=["text", "raises"])
 def test_a_creator_whose_save_fails_stops_and_leaves_no_state(nodes, name, save):
     with Log().open(nodes[1], name, save=save) as creator, pytest.raises(vsync.VsyncError) as raised:
