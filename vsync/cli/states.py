@@ -75,7 +75,8 @@ def export(name: str, file: str, url: str | None, as_json: bool) -> int:
     """Write the state NAME, with all confirmed writes, to FILE.
 
     Programs may continue to write meanwhile. "vsync states import" reads the file, and so does "snapshot=" after
-    a downgrade. The command overwrites an earlier snapshot of the same state, but no other file.
+    a downgrade. The command overwrites an earlier export of the same state, but no other file. A state that has
+    since been resumed, or deleted and created again, counts as a different one, as does that of another cluster.
     """
     from vsync.cluster.setup.place import writing
     from vsync.replicas.admin import export_state
@@ -88,9 +89,15 @@ def export(name: str, file: str, url: str | None, as_json: bool) -> int:
     if has_content and (earlier is None or earlier.name != name):
         raise click.ClickException(f"{file} exists, and is no snapshot of {name!r}; choose a different file")
     with _connected(url) as client:
-        chunks, lost = export_state(client, name, WAIT_S)
+        chunks, cluster, generation, lost = export_state(client, name, WAIT_S)
     if lost and earlier:
         raise click.ClickException(f"{file} may have writes that the cluster has lost; choose a different file")
+    # A periodic job must not replace the only copy of a state by the empty one that a program has created since.
+    if earlier and (earlier.cluster != cluster or not earlier.may_be_of(generation)):
+        origin = "a different cluster" if earlier.cluster != cluster else "a different generation of the state"
+        raise click.ClickException(
+            f"{file} is from {origin}, and may be the only copy of its data; move it away, or choose another file"
+        )
     with writing(target):
         replace_file(target, content := b"".join(chunks), 0o600)
     if as_json:

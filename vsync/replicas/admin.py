@@ -7,7 +7,7 @@ import os
 import time
 from collections.abc import Iterator
 from io import BytesIO
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgpack
 
@@ -15,7 +15,7 @@ from vsync.client.client import Client, Embedded, connect
 from vsync.errors import RequestFailed, SnapshotError
 from vsync.helpers.timeouts import countdown, seconds_to_wait
 from vsync.replicas.importing import Imported, exported, read
-from vsync.replicas.link import FIRST_PAUSE_S, FORMER_DAEMON, LONGEST_PAUSE_S, NOWHERE, Answer
+from vsync.replicas.link import FIRST_PAUSE_S, FORMER_DAEMON, LONGEST_PAUSE_S, NOWHERE, Answer, Place
 from vsync.replicas.upload import Contents, pieces_of
 from vsync.types.status.replicas import StateRow
 
@@ -103,8 +103,17 @@ class _Follower:
         return ask(self._client, verb, {"group": self._name, **args}, self._timeout, delays)
 
 
-def export_state(client: Client, name: str, timeout: float) -> tuple[Iterator[bytes], str]:
-    """Return a snapshot file with all confirmed writes, and why the state may lack some."""
+class Export(NamedTuple):
+    """A state with all its confirmed writes."""
+
+    chunks: Iterator[bytes]  #: the contents of a snapshot file
+    cluster: str
+    generation: Place
+    lost: str  #: why the state may lack some writes
+
+
+def export_state(client: Client, name: str, timeout: float) -> Export:
+    """Fetch a state from the nodes, while its members may continue to write."""
     follower, blocks = _Follower(client, name, timeout), dict[bytes, bytes]()
     while True:
         try:
@@ -114,7 +123,7 @@ def export_state(client: Client, name: str, timeout: float) -> tuple[Iterator[by
                 raise
 
 
-def _export(follower: _Follower, name: str, blocks: dict[bytes, bytes]) -> tuple[Iterator[bytes], str]:
+def _export(follower: _Follower, name: str, blocks: dict[bytes, bytes]) -> Export:
     def fetch(key: bytes) -> bytes:
         return blocks.get(key) or blocks.setdefault(key, follower.ask("block", key=key)["data"])
 
@@ -132,7 +141,9 @@ def _export(follower: _Follower, name: str, blocks: dict[bytes, bytes]) -> tuple
                 index = max(index, number)
         if not plan["last"]:
             place = plan["since"][0], plan["since"][1], plan["since"][2] + 1
-            return exported(name, plan["cluster"], place, plan["version"], pieces[:split], queued), plan["lost"]
+            cluster, generation = plan["cluster"], tuple(plan["generation"])
+            chunks = exported(name, cluster, place, plan["version"], pieces[:split], queued, generation)
+            return Export(chunks, cluster, generation, plan["lost"])
         plan = follower.follow(index=index, **history)
         if not plan["exists"] or "checkpoint" in plan:
             raise RequestFailed("again")

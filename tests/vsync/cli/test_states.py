@@ -19,7 +19,7 @@ from tests.vsync.replicas.programs import Log, wait_for_checkpoint
 from tests.waiting import until
 from vsync.cli import run, states
 from vsync.replicas import admin
-from vsync.replicas.importing import read
+from vsync.replicas.importing import exported, read
 from vsync.services.states import quotas
 from vsync.transport.in_memory import MemoryHub
 from vsync.types.views import REPLICA_DATA
@@ -118,6 +118,46 @@ def test_an_export_overwrites_only_a_snapshot_of_its_own_state(node, command):
     for _ in range(2):
         command("export", "log", "empty")
     assert read("empty", with_state=True).name == "log"
+
+
+def test_an_export_keeps_the_file_of_a_cluster_that_has_lost_all_disks(folder, command):
+    for text, code in ((b"the only copy", 0), (b"", 1)):
+        with started(folder, CONFIG.peers[:1]) as node:
+            with Log(text).open(node, "log") as replica:
+                replica.sync(WAIT)
+            command("export", "log", "file", code=code)
+        shutil.rmtree("state")
+    assert read("file", with_state=True).state == b"the only copy"
+
+
+def test_an_export_keeps_the_file_of_a_state_that_was_deleted_and_created_again(node, command):
+    command("export", "log", "file")
+    before = Path("file").read_bytes()
+    command("delete", "log")
+    assert text_of(node, "log") == b""
+    command("export", "log", "file", code=1)
+    assert Path("file").read_bytes() == before
+
+
+def test_an_export_replaces_its_file_after_a_restart(folder, command):
+    for text in (b"a", b"aa"):
+        with started(folder, CONFIG.peers[:1]) as node:
+            with Log().open(node, "log") as replica:
+                replica.write(b"a", WAIT)
+            command("export", "log", "file")
+            command("import", "file", "--name", text.decode())
+            assert text_of(node, text.decode()) == text
+
+
+@pytest.mark.parametrize(("rings_earlier", "code"), [(0, 0), (1, 1)])
+def test_a_file_that_names_no_generation_is_kept_if_it_predates_the_state(node, command, rings_earlier, code):
+    """An export of 0.7.0 has only the ring in which it was written."""
+    command("export", "log", "file")
+    cluster, (seq, representative, _), *_ = read("file", with_state=False).rank
+    place = seq - rings_earlier, representative, 1
+    Path("file").write_bytes(b"".join(exported("log", cluster, place, 0, [b"earlier"], [])))
+    command("export", "log", "file", code=code)
+    assert (read("file", with_state=True).state == b"earlier") == bool(code)
 
 
 def test_bad_input_changes_nothing(node, command):
