@@ -51,45 +51,39 @@ install_venv() {
   python3 -c 'import ensurepip, venv' 2> /dev/null || apt_install python3-venv
   python3 -m venv .venv
   .venv/bin/pip install -q 'uv==0.13.*'
-  # Until 0.6.0 the distribution was named vsync. Both own the same commands, so both go, and a step installs ours again.
-  if .venv/bin/uv pip show -q --python .venv vsync; then
-    .venv/bin/uv pip uninstall -q --python .venv vsync vsync-dlm
-  fi
 }
 
 uv_install() {  # a Python, then the arguments of "pip install". With pip itself, the extras take minutes
   timeout 600 .venv/bin/uv pip install -q --link-mode copy --python "$@"
 }
 
-install_linters() {
-  [ -z "${installed[extras]:-}" ] || return 0  # they are included, and tests may already be running
-  need venv
-  uv_install .venv -e '.[test,lint]'
-}
-
 install_extras() {
   need venv
   uv_install .venv -e '.[test,lint,packages,peers,frameworks,fuzz,tooz-tests,truststore-tests]'
-  uv_install .venv --upgrade --target .venv/eventlet 'eventlet==0.41.*'  # apart: once imported it warns of forks
 }
 
-install_newest() {  # the newest Python, without optional packages
+install_tools() {  # for single live tests, and kept apart from the other packages
   need venv
+  conda_install compose docker-compose=5.5
+  conda_install actionlint actionlint=1.7
+  uv_install .venv --upgrade --target .venv/eventlet 'eventlet==0.41.*'  # once imported it warns of forks
+  local oldest
+  oldest=$(sed -n 's/^tooz = \["tooz>=\([0-9.]*\)".*/\1/p' pyproject.toml)
+  # It does not load with the newest oslo.utils, so it gets that of Debian 13.
+  uv_install .venv --no-deps --upgrade --target .venv/oldest-tooz "tooz==$oldest" oslo.utils==8.2.0
+}
+
+install_pythons() {  # for tests/pythons. They get no optional package, like that of a user who follows the README
+  need venv
+  local name
   conda_install newest 'python>=3.14'
-  uv_install "$PWD/.venv/newest/bin/python" -e '.[test]'
-}
-
-install_between() {  # the Pythons between the oldest and the newest, for what depends on CPython's internals
-  need venv
-  local version
-  for version in "${BETWEEN[@]}"; do
-    conda_install "python$version" "python=$version"
-    uv_install "$PWD/.venv/python$version/bin/python" -e '.[test]'
-  done
+  for name in 3.12 3.13 3.14; do conda_install "python$name" "python=$name"; done
+  for name in newest python3.{12,13,14}; do uv_install "$PWD/.venv/$name/bin/python" -e '.[test]'; done
+  uv_install "$PWD/.venv/newest/bin/python" --upgrade --target .venv/newest-extras anyio asgiref greenlet trio
 }
 
 install_platforms() {  # for tests/platforms
-  need linters
+  need venv
   apt_install etcd-server git iproute2 iptables libdevmapper1.02.1 libseccomp2 openssl util-linux
   # Compose 5 cannot build images with the Docker engine of Debian 12.
   conda_install platforms kubernetes-{server,client}=1.34 coredns docker-compose=2.40
@@ -100,11 +94,6 @@ install_platforms() {  # for tests/platforms
     timeout 300 apt-get -qq -o APT::Sandbox::User=root download docker.io containerd runc containernetworking-plugins
     for package in *.deb; do dpkg --extract "$package" . && rm "$package"; done
   )
-}
-
-install_compose() {
-  need venv
-  conda_install compose docker-compose=5.5
 }
 
 install_programs() {

@@ -5,7 +5,7 @@ on:
     branches: [main]
   pull_request:
   schedule:
-    - cron: "17 2 * * 1-6" # the groups of costly tests
+    - cron: "17 2 * * 1-6" # the simulators and the live tests
     - cron: "17 2 * * 0" # the same in their thorough form
   workflow_dispatch:
     inputs:
@@ -22,15 +22,12 @@ permissions:
 jobs:
   ci:
     runs-on: ubuntu-latest
-    timeout-minutes: 190 # .ci/run has its own limit: one hour, or three if it is thorough
+    timeout-minutes: 360
     strategy:
       fail-fast: false
       matrix:
-        # The group "platforms" is left out, because it needs cgroup v1, and hosted runners have only v2.
-        part: >-
-          ${{ fromJSON(contains('push pull_request', github.event_name) && '["gate"]' || '["gate", "searches",
-          "simulators", "clients", "storms", "benchmarks", "managed", "hosts", "releases", "packages", "integrations",
-          "pythons", "stalls"]') }}
+        tier: >-
+          ${{ fromJSON(contains('push pull_request', github.event_name) && '["gate"]' || '["gate", "simulators", "live"]') }}
     container:
       image: buildpack-deps:bookworm # Debian 12 with git
       options: --privileged --init # the tests make network namespaces, mounts and containers
@@ -39,4 +36,10 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
-      - run: .ci/run ${{ matrix.part }}
+      - if: matrix.tier == 'gate'
+        run: .ci/run
+      - if: matrix.tier == 'simulators'
+        run: .ci/run simulators
+      # The area "platforms" is left out, because it needs cgroup v1, and hosted runners have only v2.
+      - if: matrix.tier == 'live'
+        run: find tests -mindepth 1 -maxdepth 1 -type d ! -name platforms -print0 | xargs -0 .ci/run live

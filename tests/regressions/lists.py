@@ -49,7 +49,3 @@ def resolve(file, test):
     """Return the node ids of the functions that a reference means. It may name a whole class."""
     pattern = re.compile(re.escape(test).replace("…", r"\w*"))
     return [f"{file}::{name}" for name in _functions_in(file) if any(map(pattern.fullmatch, name.split("::")))]
-
-
-def named_tests(name):
-    return [function for reference in references(name) for function in resolve(*reference)]

@@ -3,14 +3,11 @@
 A test's cost never decides, so a new test runs where its author has put it, on every machine.
 """
 
-import os
-from pathlib import Path
-
 import pytest
 
 from tests.effort import ROOT
 
-TIERS = ("gate", "simulators", "live", "quick")
+TIERS = ("gate", "simulators", "live")
 #: The README's tests are the gate's cases in these places: the main job, and the pure core of both packages.
 #: They need no optional package.
 QUICK = (
@@ -30,16 +27,15 @@ def is_live(item):
     return is_about_timing(item) or any(item.get_closest_marker(name) for name in ("live", "smoke"))
 
 
-def tiers_of(item):
-    """Each test is in exactly one of the three tiers. The quick tests are a part of the gate."""
+def tier_of(item):
     if item.get_closest_marker("smoke"):
         if is_about_timing(item):
             raise pytest.UsageError(f"{item.nodeid} cannot be in the gate, because it is about timing")
     elif is_live(item):
-        return {"live"}
+        return "live"
     elif item.get_closest_marker("long"):
-        return {"simulators"}
-    return {"gate", "quick"} if item.nodeid.startswith(QUICK) else {"gate"}
+        return "simulators"
+    return "gate"
 
 
 def pytest_configure(config):
@@ -49,11 +45,16 @@ def pytest_configure(config):
         return
     if not (option.tier or option.markexpr or option.keyword):
         option.tier = "gate"
-    if option.tier == "quick":
-        config.args = [os.path.relpath(Path(ROOT, place)) for place in QUICK]
+    if option.markexpr == "quick":
+        config.args = [str(ROOT / place) for place in QUICK]
 
 
+@pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config, items):
+    """This runs before ``-m`` selects."""
+    for item in items:
+        if item.nodeid.startswith(QUICK) and tier_of(item) == "gate":
+            item.add_marker(pytest.mark.quick)
     if tier := config.option.tier:
-        config.hook.pytest_deselected(items=[item for item in items if tier not in tiers_of(item)])
-        items[:] = [item for item in items if tier in tiers_of(item)]
+        config.hook.pytest_deselected(items=[item for item in items if tier_of(item) != tier])
+        items[:] = [item for item in items if tier_of(item) == tier]

@@ -168,7 +168,7 @@ def without_truststore(context: SSLContext) -> SSLContext:
     return getattr(context, "_ctx", context)
 
 
-# Before adding a version, make the group ``pythons`` of ``.ci/run`` run test_shared_tls.py on it.
+# Before adding a version, let tests/pythons run test_shared_tls.py on it.
 _TLS_WRITE_VERSIONS = (3, 11), (3, 12), (3, 13), (3, 14), (3, 15)
 
 

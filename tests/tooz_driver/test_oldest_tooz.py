@@ -1,0 +1,14 @@
+"""The driver's tests of locks, groups and leaders, with the oldest tooz that ``pyproject.toml`` allows."""
+
+import pytest
+
+from tests.tiers.project import installed, passes
+
+WORDS = "page or thread or reader or group or partitioner or odd_ids or forked or ipv6"
+
+
+@pytest.mark.live
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("marks", ["not timing", pytest.param("timing", marks=pytest.mark.timing)])
+def test_the_driver(marks):
+    passes("tests/tooz_driver/test_driver.py", "-k", WORDS, "-m", marks, PYTHONPATH=str(installed("oldest-tooz")))
