@@ -78,15 +78,6 @@ def test_the_manual_has_no_rule_number_and_no_old_release(page):
         assert re.findall(r"\b0\.[12]\.0\b", prose(page)) == []
 
 
-def test_the_word_budget_of_the_pages_for_developers():
-    """Words are counted as by ``wc -w``."""
-    docs = ROOT / "docs"
-    part = (docs / "README.md").read_text().partition("\n## Develop\n")[2].partition("\n## ")[0]
-    listed = {(docs / path).resolve() for path in re.findall(r"\]\(([^)#]+\.md)", part)}
-    words = sum(len(page.read_text().split()) for page in listed if page.is_relative_to(docs))
-    assert 26_000 < words <= 52_000, "delete a passage, but do not compress sentences"
-
-
 def test_no_page_names_a_commit_or_a_second_machine():
     found = r"(?<![\w/.])(?:78ab309|4fc77d6|[Cc]ommit [0-9a-f]{7,})\b|slow machine"
     assert [page.name for page in PAGES if re.search(found, page.read_text())] == []

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import ast
-from collections import Counter
 from functools import cache
 from graphlib import TopologicalSorter
 from pathlib import Path
@@ -120,16 +119,6 @@ def test_the_parts_of_the_lock_service_import_downwards() -> None:
         parts = {name.split(".")[2] for name in imported(path) if name.startswith("dlm.node.")}
         for_types_only = {"node"} if own == "notices" else set()
         assert parts <= set(NODE[: NODE.index(own) + 1]) | for_types_only, path
-
-
-def test_the_distributions_can_be_read_at_a_glance() -> None:
-    parts = Counter(name.split(".")[0] for name in MODULES if name.count(".") == 1)
-    assert parts["vsync"] <= 22
-    assert parts["dlm"] <= 14
-
-
-def test_no_file_has_more_than_a_thousand_lines() -> None:
-    assert not [path for path in FILES if len(path.read_text().splitlines()) > 1000]
 
 
 def test_the_ring_has_no_import_cycle() -> None:

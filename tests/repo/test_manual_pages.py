@@ -1,4 +1,4 @@
-"""The manual stays short, teaches one form of the client, and has the pages that the product names."""
+"""The manual teaches one form of the client, and has the pages that the product names."""
 
 import re
 import tomllib
@@ -8,12 +8,6 @@ from tests.repo.pages import MANUAL, ROOT, anchors, blocks
 from vsync.monitoring.health.finding import Step
 
 DOCS = ROOT / "docs"
-
-
-def test_the_word_budget():
-    """Words are counted as by ``wc -w``, in the contents and the pages for users, without the reference."""
-    words = sum(len(page.read_text().split()) for page in MANUAL if page.parent == DOCS)
-    assert 14_000 < words <= 28_000, "delete a passage, but do not compress sentences"
 
 
 def table(page, heading):

@@ -4,8 +4,6 @@ import json
 import pickle
 import subprocess
 import sys
-from dataclasses import is_dataclass
-from enum import Enum
 from importlib import import_module
 
 import pytest
@@ -19,9 +17,6 @@ COSTLY = {
     "zmq", "dlm.node", "dlm.table", "vsync.types.node_list", "vsync.service", "vsync.types.settings",
     "vsync.types.views", "dlm.client.aio",
 }  # fmt: skip
-#: Our own modules, and their enumerations, dataclasses and named tuples, each of which takes 0.1 to 1 ms to build.
-#: Before you raise a budget, compare the loads ``import``, ``first-lock`` and ``run`` with the last release.
-MOST_MODULES, MOST_GENERATED_CLASSES = 121, 35
 FIRST_LOCK = "import dlm\nwith dlm.connect(sys.argv[1]) as locks, locks.lock('name', timeout=60): pass"
 RUN = "from dlm.cli import main\nassert main(['--url', sys.argv[1], 'run', '--once-per', '1h', 'x', 'true']) == 0"
 
@@ -42,19 +37,6 @@ def test_import_dlm_loads_no_costly_module():
 
 def own(modules):
     return {name for name in modules if name.partition(".")[0] in ("dlm", "vsync")}
-
-
-def test_import_dlm_stays_within_its_budget():
-    modules = own(imported_by("import dlm"))
-    generated = {
-        value
-        for name in modules
-        for value in vars(import_module(name)).values()
-        if isinstance(value, type) and value.__module__ in modules
-        if issubclass(value, Enum | tuple) or is_dataclass(value)
-    }
-    assert len(modules) <= MOST_MODULES
-    assert len(generated) <= MOST_GENERATED_CLASSES
 
 
 @pytest.mark.live

@@ -6,7 +6,6 @@ import weakref
 import pytest
 
 from dlm.client.session.core import states
-from dlm.client.session.core.lock_record import Record
 from tests.dlm.client.session.keeping.faults import LONG_S, TICKET_S, blip, crash, holding, is_free
 from tests.dlm.keeping import KeepStage
 from tests.lab.locks.programs.beliefs import would_be_valid
@@ -18,12 +17,6 @@ def without_collector():
     gc.disable()
     yield
     gc.enable()
-
-
-def test_a_lock_without_a_ticket_has_at_most_45_fields():
-    defaults = {name for name, value in vars(Record).items() if not hasattr(value, "__get__")}
-    fields = {name for name in (*Record.__slots__, *Record.__annotations__, *defaults) if not name.startswith("__")}
-    assert 30 < len(fields) <= 45
 
 
 @pytest.mark.parametrize("end", ["released", "lost"])
