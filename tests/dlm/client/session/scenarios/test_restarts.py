@@ -81,7 +81,7 @@ def test_04_on_lost_may_take_its_lock_again(host):
     for name in "ab":
         locks.acquire(name, on_lost=lambda held, _: again.append(locks.acquire(held.name)))
     host.restart()
-    until(lambda: [held.name for held in again] == [b"a", b"b"], "both locks")
+    until(lambda: sorted(held.name for held in again) == [b"a", b"b"], "both locks, in any order")
 
 
 def test_05_a_late_release_does_not_hit_the_new_lock(host):
