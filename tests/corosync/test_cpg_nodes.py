@@ -33,7 +33,7 @@ def nodes(hosts):
     return made
 
 
-@pytest.mark.timing
+@pytest.mark.live
 def test_holes_and_wrong_leavers_leave_the_tables_equal(hosts, nodes):
     count = itertools.count()
     hosts.corosync.loses = lambda sender, receiver: receiver == B and next(count) % 23 == 0
@@ -52,7 +52,7 @@ def test_holes_and_wrong_leavers_leave_the_tables_equal(hosts, nodes):
     until(equal)
 
 
-@pytest.mark.timing
+@pytest.mark.live
 def test_corosyncs_yes_makes_no_minority_primary(hosts, nodes):
     """``vsyncd`` runs on two of three hosts, and corosync's quorum moves from one of them to the other."""
     a, b, c = nodes
@@ -77,7 +77,7 @@ def test_the_quorums_news_may_come_before_or_after_that_of_the_group(hosts, node
         view(*nodes)
 
 
-@pytest.mark.timing
+@pytest.mark.live
 def test_a_quick_restart_with_the_same_pid_is_another_member(hosts, nodes):
     a, b, c = nodes
     with dlm.Client(a) as first, dlm.Client(b) as second:

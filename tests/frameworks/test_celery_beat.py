@@ -12,7 +12,7 @@ from tests.frameworks.one_node import BIN, alive, holder, three_nodes
 from tests.frameworks.pages import PATIENCE_S, Page, needs
 from tests.waiting import until
 
-pytestmark = [pytest.mark.long, pytest.mark.live, pytest.mark.timing]
+pytestmark = [pytest.mark.long, pytest.mark.live]
 
 
 @pytest.fixture(scope="module")

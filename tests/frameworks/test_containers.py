@@ -41,7 +41,6 @@ def container(cluster):
     return command
 
 
-@pytest.mark.timing
 def test_one_container_is_active_across_its_end_and_a_crash(container, cluster, locks, programs, tmp_path):
     Page("containers").write_files()
     options = ["--as-pid-1", "--cap-drop", "ALL", "--ro-bind", tmp_path / "app", "/app"]

@@ -186,7 +186,6 @@ def test_the_holder_knows_before_the_next_one_gets_the_lock(fault, reasons, clus
     assert holder.wait(PATIENCE_S) == 0  # a daemon that stands still does not hold it up
 
 
-@pytest.mark.timing
 def test_valid_needs_no_event_loop(cluster, script, locks):
     text = """
     const lock = await client.lock("job");
@@ -201,7 +200,6 @@ def test_valid_needs_no_event_loop(cluster, script, locks):
     assert holder.wait(PATIENCE_S) == 0
 
 
-@pytest.mark.timing
 def test_a_break_leaves_the_other_lock_usable(cluster, script, programs, locks):
     holder = script(HAS_ANOTHER_LOCK, "default", timers().lease // 1000)
     fence = int(noted("held", holder))
@@ -212,7 +210,6 @@ def test_a_break_leaves_the_other_lock_usable(cluster, script, programs, locks):
     assert holder.wait(PATIENCE_S) == 0
 
 
-@pytest.mark.timing
 def test_another_lockspace_and_its_forced_release(cluster, script, programs, locks):
     command(programs, "space", "create", "shop")
     holder = script(HAS_ANOTHER_LOCK, "shop", timers().lease // 1000)
@@ -224,7 +221,6 @@ def test_another_lockspace_and_its_forced_release(cluster, script, programs, loc
     assert holder.wait(PATIENCE_S) == 0
 
 
-@pytest.mark.timing
 @pytest.mark.parametrize("where", ["local", "remote"])
 def test_the_example_runs_as_it_is(cluster, programs, locks, monkeypatch, where):
     if where == "remote":

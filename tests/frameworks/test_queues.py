@@ -5,7 +5,7 @@ import pytest
 from tests.frameworks.pages import PATIENCE_S, Page, lines, needs
 from tests.waiting import until
 
-pytestmark = [pytest.mark.long, pytest.mark.live, pytest.mark.timing]
+pytestmark = [pytest.mark.long, pytest.mark.live]
 
 SEND = {
     "celery": "import tasks\n"

@@ -31,16 +31,16 @@ from tests.frameworks.pages import needs
 from tests.lab.ring.network_namespaces import NetnsCluster, ip
 from tests.lab.ring.remote_access import RemoteAccess
 from tests.live.arena import needs_network
+from tests.timers import CALM_MS
 from tests.waiting import until
 from vsync.helpers.clock import boot_us
 from vsync.ipc.remote.key_changes import certificate_of, new_pem
-from vsync.types.settings import Settings
 
-pytestmark = [pytest.mark.live, pytest.mark.timing, needs_network]
+pytestmark = [pytest.mark.live, needs_network]
 
 HOLDERS = Path(__file__).with_name("holders")
-LEASE_US = Settings().timing.lease
-TIMEOUT_US = 4_000_000  #: the default of ``[remote] timeout_ms``
+LEASE_US = CALM_MS["lease_ms"] * 1000
+TIMEOUT_US = 2 * LEASE_US  #: ``[remote] timeout_ms``, in the same ratio as the defaults
 
 
 @pytest.fixture
@@ -48,7 +48,7 @@ def cluster():
     """Each test has its own, because a node that fails repeatedly is put on probation."""
     if not os.environ.get("LOCK_HOLDER"):
         needs(programs=["node"])
-    cluster = NetnsCluster(prefix="vshold", net="10.73")
+    cluster = NetnsCluster(CALM_MS, prefix="vshold", net="10.73")
     cluster.access = RemoteAccess(cluster, TIMEOUT_US // 1000)
     with cluster:
         ip("addr", "add", "10.73.0.254/24", "dev", "vsholdb0")  # the cable is connected to the nodes' switch

@@ -29,7 +29,6 @@ def serve(programs, server, changes):
     return port
 
 
-@pytest.mark.timing
 @pytest.mark.parametrize(
     ("server", "changes"),
     [

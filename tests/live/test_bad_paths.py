@@ -10,6 +10,7 @@ import pytest
 import vsync
 from tests.lab.ring.network_namespaces import NetnsCluster, missing
 from tests.live.helpers import status, view_ids
+from tests.timers import timers_ms
 from tests.waiting import until
 from vsync.monitoring.health import findings
 from vsync.transport.config import TRANSPORTS
@@ -18,14 +19,13 @@ MISSING = missing() or ("" if shutil.which("nft") else "nft is not installed")
 pytestmark = [
     pytest.mark.live,
     pytest.mark.long,
-    pytest.mark.timing,
     pytest.mark.skipif(bool(MISSING), reason=f"network namespaces: {MISSING}"),
     pytest.mark.parametrize("transport", TRANSPORTS),
 ]
 
 
 def cluster(transport, links=1):
-    return NetnsCluster(transport=transport, links=links, prefix="vsbad", net="10.87")
+    return NetnsCluster(timers_ms(), transport=transport, links=links, prefix="vsbad", net="10.87")
 
 
 def says(net, name, text):

@@ -70,7 +70,6 @@ def test_the_command_breaks_one_reader_or_all(cluster, locks, holder, capsys):
     until(lambda: told == ["broken"] * 3, "the callbacks", LONG_S)
 
 
-@pytest.mark.timing
 @pytest.mark.parametrize("way", ["marks", "lease"])
 def test_a_stopped_holder_never_finds_its_lock_valid(cluster, locks, way):
     with python("-c", STOPPING, cluster["a"].url, way) as process:

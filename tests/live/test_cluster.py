@@ -160,7 +160,6 @@ class Listener:
         return [event.data for event in list(self.heard) if isinstance(event, Message)]
 
 
-@pytest.mark.timing
 def test_a_group_sees_each_end_once_and_everything_in_one_order(cluster: LiveCluster) -> None:
     one, two = (Listener(cluster[name].url) for name in "ab")
     until(lambda: any(isinstance(event, View) and len(event.members) == 2 for event in list(one.heard)), "both")
@@ -192,7 +191,6 @@ def test_a_group_sees_each_end_once_and_everything_in_one_order(cluster: LiveClu
 # ---------------------------------------------------------------- nodes
 
 
-@pytest.mark.timing
 def test_a_stopped_daemon(cluster: LiveCluster) -> None:
     """Its clients' handles end by themselves, before anybody else gets the locks."""
     with dlm.connect(cluster["c"].url) as there, dlm.connect(cluster["a"].url) as here:
@@ -227,7 +225,6 @@ def test_a_stopped_daemon(cluster: LiveCluster) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.timing
 def test_a_dead_daemon(cluster: LiveCluster) -> None:
     url = cluster["c"].url
     with contextlib.closing(dlm.connect(url)) as there, client.connect(url) as session:
@@ -265,7 +262,6 @@ def grants_wait(cluster: LiveCluster, name: str) -> int:
     return found
 
 
-@pytest.mark.timing
 def test_leaving_is_not_dying(cluster: LiveCluster) -> None:
     """A node that leaves frees its clients' locks at once; one that is killed, when its leases have run out."""
     views: SimpleQueue[ClusterView] = SimpleQueue()
@@ -320,7 +316,6 @@ def after(views: SimpleQueue[ClusterView], wanted: Callable[[ClusterView], objec
     return None
 
 
-@pytest.mark.timing
 def test_a_node_without_quorum_says_so(cluster: LiveCluster) -> None:
     with dlm.connect(cluster["b"].url) as here:
         held = here.acquire("n")
@@ -345,7 +340,6 @@ def test_a_node_without_quorum_says_so(cluster: LiveCluster) -> None:
 # ---------------------------------------------------------------- disks
 
 
-@pytest.mark.timing
 def test_a_full_disk_does_not_matter() -> None:
     """The record is written in place: rings come and go, and the node remembers them (EVS-E6)."""
     cluster = LiveCluster()
@@ -374,7 +368,6 @@ def test_a_full_disk_does_not_matter() -> None:
         assert held.wait_valid(20)
 
 
-@pytest.mark.timing
 def test_a_node_whose_state_directory_is_removed_stops() -> None:
     """It may not go on without remembering the rings it took part in (EVS-E6); the others go on without it."""
     cluster = LiveCluster()

@@ -72,7 +72,6 @@ def under_load(net):
         assert len(set(granted)) == len(granted)
 
 
-@pytest.mark.timing
 @pytest.mark.parametrize(
     "blocked", [ALL_PATHS, {("a", "b")}, {("a", "c")}], ids=["all", "token", "against_the_token"]
 )

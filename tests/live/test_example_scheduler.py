@@ -14,6 +14,7 @@ import pytest
 import vsync
 from tests.effort import effort
 from tests.repo.pages import ROOT
+from tests.timers import timers_ms
 from tests.waiting import until
 from vsync.testing.local_cluster import free_ports, start_child
 
@@ -73,6 +74,10 @@ class Application:
         until(lambda: max(self.jobs("finished"), default=0) > newest, "a new job that is finished")
 
 
+def timing_table():
+    return "\n[timing]\n" + "".join(f"{key} = {ms}\n" for key, ms in timers_ms().items())
+
+
 @pytest.fixture
 def application(monkeypatch):
     with tempfile.TemporaryDirectory(prefix="vsync-") as short_path:
@@ -81,7 +86,7 @@ def application(monkeypatch):
             shutil.copy(program, directory)
         ports = iter(free_ports(3))
         config = re.sub(r':\d+"', lambda _: f':{next(ports)}"', (EXAMPLE / "cluster.toml").read_text())
-        (directory / "cluster.toml").write_text(config)
+        (directory / "cluster.toml").write_text(config + timing_table())
         monkeypatch.chdir(directory)
         subprocess.run([sys.executable, "-m", "vsync", "keygen", "-o", "cluster.key"], check=True)
         application = Application(directory)
@@ -93,7 +98,6 @@ def application(monkeypatch):
 
 @pytest.mark.live
 @pytest.mark.long
-@pytest.mark.timing
 def test_a_crash_and_a_rolling_deploy(application):
     (generation,) = application.start(NAMES, "scheduler.py")
     application.wait_for_progress()
@@ -125,7 +129,6 @@ def test_a_crash_and_a_rolling_deploy(application):
 
 @pytest.mark.live
 @pytest.mark.long
-@pytest.mark.timing
 @pytest.mark.timeout(400)
 def test_redeploying_all_programs_simultaneously_loses_no_confirmed_write(application):
     """They are killed and stopped gracefully in turn."""

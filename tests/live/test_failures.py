@@ -44,7 +44,6 @@ def grace_ms(cluster: LiveCluster, name: str) -> int:
     return left
 
 
-@pytest.mark.timing
 def test_stable_only_what_the_dead_node_held_waits_for_its_lease() -> None:
     with told(LiveCluster(), answer="stable") as cluster:
         works(cluster)
@@ -59,7 +58,6 @@ def test_stable_only_what_the_dead_node_held_waits_for_its_lease() -> None:
                 assert grace_ms(cluster, "b") == 0
 
 
-@pytest.mark.timing
 def test_an_application_recovers() -> None:
     with LiveCluster() as cluster:
         assert run("dlm", "--url", cluster["a"].url, "space", "create", "disks", "--recovery").returncode == 0
@@ -85,7 +83,6 @@ def test_an_application_recovers() -> None:
         held.close()
 
 
-@pytest.mark.timing
 def test_the_command_says_so_as_well() -> None:
     with told(LiveCluster(), recovery=True) as cluster:
         works(cluster)
@@ -101,7 +98,6 @@ def test_the_command_says_so_as_well() -> None:
                 until(lambda: found, "the grant")
 
 
-@pytest.mark.timing
 def test_a_client_that_crashes_and_a_node_that_leaves_are_not_waited_for() -> None:
     with told(LiveCluster(), recovery=True, lock_delay_ms=600_000) as cluster:
         works(cluster)

@@ -21,7 +21,7 @@ from tests.waiting import until
 from vsync.helpers.clock import boot_us
 from vsync.service import PREPARE_LIMIT_US
 
-pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timeout(400)]
 
 DAY_S = 86_400
 EXPIRED = " dlm.locks_lost cause=expired "
@@ -319,6 +319,7 @@ def assert_nothing_has_expired(site):
         assert not log_lines(node, EXPIRED)
 
 
+@pytest.mark.timing
 @pytest.mark.timeout(400)
 @pytest.mark.parametrize("transport", ["zmq", "udp"])
 def test_no_busy_program_notices_restarts_of_all_nodes(transport):

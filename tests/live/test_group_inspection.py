@@ -17,7 +17,7 @@ from tests.timers import LiveCluster
 from tests.waiting import until
 from vsync.cli import run
 
-pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing]
+pytestmark = [pytest.mark.live, pytest.mark.long]
 
 MEMBER = """
 import sys, vsync

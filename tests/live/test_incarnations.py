@@ -10,6 +10,7 @@ import dlm
 import vsync
 from dlm.node.service import DlmService
 from tests.live.cores import Cores
+from tests.timers import timers
 from tests.waiting import until
 from vsync.core.core import NEW_INCARNATIONS, Core, StoreIncarnation
 from vsync.core.flight_recorder import Recorder, Recording
@@ -144,7 +145,6 @@ def test_the_flight_recording_replays_after_the_change():
 
 
 @pytest.mark.live
-@pytest.mark.timing
 @pytest.mark.parametrize("kind", TRANSPORTS)
 @pytest.mark.parametrize("own_process", [False, True])
 def test_a_real_node_joins_after_its_clock_was_ahead(kind, own_process, tmp_path, monkeypatch):
@@ -152,7 +152,7 @@ def test_a_real_node_joins_after_its_clock_was_ahead(kind, own_process, tmp_path
     transport, ahead = TransportConfig(kind, key=ClusterKey(bytes(range(32)))), wall_us() + DAY
 
     def node(number, **more):
-        config = ClusterConfig("test", number, peers, vsync.Timing(keep=0))
+        config = ClusterConfig("test", number, peers, timers(keep=0))
         return vsync.Node(config=config, transport=transport, **more)
 
     def primary_with(count):

@@ -18,7 +18,6 @@ def link_to_c(cluster):
     return status(cluster, "a")["transport"]["links"][1]["state"]
 
 
-@pytest.mark.timing
 @pytest.mark.parametrize("kind", ["zmq", "udp"])
 def test_a_node_with_another_key_stays_outside_until_it_has_the_right_one(kind: str) -> None:
     with LiveCluster(3, settings={"transport": kind}) as cluster:
@@ -48,7 +47,6 @@ def test_a_node_with_another_key_stays_outside_until_it_has_the_right_one(kind: 
         works(cluster)
 
 
-@pytest.mark.timing
 @pytest.mark.parametrize("kind", ["zmq", "udp"])
 def test_a_dead_process_is_known_by_its_connection(kind: str) -> None:
     """kill -9: no timer has to run out before the others form a ring."""

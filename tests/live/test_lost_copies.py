@@ -13,7 +13,7 @@ from tests.live.helpers import log_lines, run, works
 from tests.timers import LiveCluster
 from tests.waiting import until
 
-pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing]
+pytestmark = [pytest.mark.live, pytest.mark.long]
 
 
 @pytest.fixture

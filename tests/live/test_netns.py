@@ -13,6 +13,7 @@ import dlm
 from tests.lab.ring.network_namespaces import NetnsCluster, missing
 from tests.lab.ring_bench.failover.subject import Watch, follow
 from tests.live.helpers import status, works
+from tests.timers import timers_ms
 from tests.waiting import until
 from vsync.client import client
 from vsync.client.events import Message
@@ -25,7 +26,6 @@ MISSING = missing()
 pytestmark = [
     pytest.mark.live,
     pytest.mark.long,
-    pytest.mark.timing,
     pytest.mark.skipif(bool(MISSING), reason=f"network namespaces: {MISSING}"),
 ]
 
@@ -34,7 +34,7 @@ DEFAULT = Timing()
 
 @pytest.fixture(params=TRANSPORTS)
 def net(request: pytest.FixtureRequest) -> Iterator[NetnsCluster]:
-    with NetnsCluster(transport=request.param) as cluster:
+    with NetnsCluster(timers_ms(), transport=request.param, prefix="vscut") as cluster:
         yield cluster
 
 
@@ -122,6 +122,7 @@ def pair(net: NetnsCluster) -> bool:
     return sizes == [1, 2, 2] and all(views[other] == view for view in views.values() for other in view)
 
 
+@pytest.mark.timing
 def test_a_silent_one_way_cut_of_the_tokens_way_leaves_a_pair(net: NetnsCluster) -> None:
     """c does not reach a, and nobody is told; b hears both, and may be with one of them only."""
     with dlm.connect(net["b"].url) as locks, locks.lock("x", timeout=20) as held:
@@ -164,6 +165,7 @@ def collect(group: Group, into: list[bytes]) -> None:
                 into.append(event.data)
 
 
+@pytest.mark.timing
 def test_merge_while_both_sides_are_busy(net: NetnsCluster) -> None:
     with client.connect(net["a"].url) as session, client.connect(net["c"].url) as other:
         one, two = session.join("busy", receive=False), other.join("busy", receive=False)

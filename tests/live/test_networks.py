@@ -10,7 +10,7 @@ import dlm
 from tests.lab.ring.network_namespaces import NetnsCluster, ip, missing
 from tests.live.commands import vsync
 from tests.live.helpers import log_lines, status, works
-from tests.timers import LiveCluster
+from tests.timers import LiveCluster, timers_ms
 from tests.waiting import until
 from vsync.testing.local_cluster import free_ports
 
@@ -28,7 +28,6 @@ def links_are(cluster, name, *states):
     until(lambda: tuple(row["state"] for row in status(cluster, name)["transport"]["links"]) == states, name)
 
 
-@pytest.mark.timing
 @both
 def test_a_second_network_is_added_while_a_lock_is_held(kind):
     with (
@@ -71,12 +70,11 @@ def test_udp_refuses_an_ipv6_node_before_it_is_ordered():
         assert status(cluster, "a")["services"]["nodes"]["version"] == 1
 
 
-@pytest.mark.timing
 @both
 def test_the_own_address_comes_late_and_an_added_link_carries_the_ring(kind):
     if why := missing():
         pytest.skip(f"network namespaces: {why}")
-    with NetnsCluster(nodes=2, links=2, prefix="vslate", net="10.89", transport=kind) as cluster:
+    with NetnsCluster(timers_ms(), nodes=2, links=2, prefix="vslate", net="10.89", transport=kind) as cluster:
         links_are(cluster, "a", "up", "up")
         nodes(cluster, "a", "remove-link")
         cluster.leave("b")

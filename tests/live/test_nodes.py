@@ -31,7 +31,6 @@ def nodes(cluster: LiveCluster, at: str, *words: str) -> dict[str, Any]:
     return listing
 
 
-@pytest.mark.timing
 @pytest.mark.parametrize(
     ("transport", "links"),
     [("zmq", 2), ("udp", 1)] + [pytest.param(*way, marks=pytest.mark.long) for way in (("zmq", 1), ("udp", 2))],

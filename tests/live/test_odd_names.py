@@ -21,7 +21,7 @@ from tests.timers import LiveCluster
 from tests.waiting import until
 from vsync import cli
 
-pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing]
+pytestmark = [pytest.mark.live, pytest.mark.long]
 
 NO_TEXT = "x\nFORGED\udcff"  #: an argument that is not UTF-8
 

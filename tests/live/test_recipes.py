@@ -130,7 +130,6 @@ def test_a_killed_leader_is_followed(unharmed: LiveCluster) -> None:
         until(lambda: changes.identities()[-1] is None, "the observer sees that nobody leads")
 
 
-@pytest.mark.timing
 def test_a_killed_leaders_node_is_followed(cluster: LiveCluster) -> None:
     """… by a term of the next ring; the old leader knows that it leads no more."""
     with dlm.connect(cluster["a"].url) as here, dlm.connect(cluster["b"].url) as there:
@@ -163,7 +162,6 @@ def test_a_killed_holders_permits_come_back(unharmed: LiveCluster) -> None:
             permit.release(wait=True)
 
 
-@pytest.mark.timing
 def test_permits_of_a_killed_node_come_back(cluster: LiveCluster) -> None:
     with dlm.connect(cluster["c"].url) as here, dlm.connect(cluster["a"].url) as there:
         permit = here.semaphore("pool", 1).acquire(LONG_S)
@@ -205,7 +203,6 @@ def test_leaving_together_does_not_wait_for_the_killed(unharmed: LiveCluster) ->
             process.kill()
 
 
-@pytest.mark.timing
 def test_parties_whose_node_is_killed(cluster: LiveCluster) -> None:
     """One that waits there hears of it; those that live elsewhere meet without it."""
     with contextlib.ExitStack() as stack:

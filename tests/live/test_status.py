@@ -33,7 +33,6 @@ def says(capsys, cluster, name, *wanted, no_more=()):
     until(there, f"{name} says {wanted} and not {no_more}")
 
 
-@pytest.mark.timing
 def test_who_left_and_why(cluster, capsys):
     at, c = partial(says, capsys, cluster), cluster["c"]
     at("a", "a  .  +  +", "b  +  .  +", "c  +  +  .", no_more=["Absent", "persists="])
@@ -53,7 +52,6 @@ def test_who_left_and_why(cluster, capsys):
     at("a", "Absent  c, its process seems to have exited ")
 
 
-@pytest.mark.timing
 @pytest.mark.parametrize("kind", ["zmq", "udp"])
 def test_a_disk_that_hangs_and_then_fails_is_named_at_every_node(kind, capsys, monkeypatch):
     goes_on = threading.Event()
@@ -89,7 +87,6 @@ def test_a_daemon_without_descriptors_says_so(shared, capsys):
     at("c", "PRIMARY", no_more=["Limit"])
 
 
-@pytest.mark.timing
 def test_a_corrected_file_is_not_complained_about(shared, capsys):
     at, c = partial(says, capsys, shared), shared["c"]
     good = c.config.read_text()

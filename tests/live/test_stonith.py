@@ -20,7 +20,7 @@ from tests.live.helpers import holder, log_lines, run, works
 from tests.timers import LiveCluster
 from tests.waiting import until
 
-pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing]
+pytestmark = [pytest.mark.live, pytest.mark.long]
 
 PAGE = Path(__file__).parents[2] / "docs/testing-programs.md"
 NAME = "journal"

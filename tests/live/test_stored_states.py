@@ -22,7 +22,7 @@ from vsync.transport.cluster_key import create_key_file
 PROGRAM = Path(__file__).with_name("counting_program.py")
 STATES = ("dict", "tally")
 
-pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timeout(300)]
 
 
 class Programs:
@@ -92,6 +92,7 @@ def stop_daemons(cluster, number):
     assert [node.process.wait(90) for node in cluster.nodes] == [expected] * len(cluster.nodes)
 
 
+@pytest.mark.timing
 def test_programs_with_embedded_nodes_stop_simultaneously_and_in_turn(programs):
     ports = iter(free_ports(3))
     example = (ROOT / "configs/examples/scheduler/cluster.toml").read_text()

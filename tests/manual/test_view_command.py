@@ -18,7 +18,6 @@ from vsync.testing.replay import rerun
 
 
 @pytest.mark.live
-@pytest.mark.timing
 @pytest.mark.long
 def test_an_operator_leads_three_daemons_through_failures(capsys):
     cluster = LiveCluster(3)

@@ -114,7 +114,6 @@ def test_few_descriptors(scene, prometheus):
         prometheus.fires("VsyncFewDescriptors", instance="a")
 
 
-@pytest.mark.timing
 def test_a_cut_cable(scene, prometheus):
     scene.cables.cut()
     prometheus.fires("VsyncLinkDown", instance="a", peer="b", link="0")
@@ -124,7 +123,6 @@ def test_a_cut_cable(scene, prometheus):
     prometheus.ends("VsyncLinkDown")
 
 
-@pytest.mark.timing
 def test_a_node_freezes_with_a_lock_and_nobody_fences_it(scene, prometheus):
     """The remedies of the alerts end them."""
     cluster = scene.cluster
@@ -150,7 +148,6 @@ def test_a_node_freezes_with_a_lock_and_nobody_fences_it(scene, prometheus):
         prometheus.fires("VsyncLocksLost", instance="c")
 
 
-@pytest.mark.timing
 def test_two_nodes_die(scene, prometheus):
     for name in "bc":
         scene.cluster.kill(name)

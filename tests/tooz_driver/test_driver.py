@@ -15,6 +15,7 @@ import pytest
 import dlm
 from dlm.client.session.flows import run
 from tests.lab.ring.relay import TcpRelay
+from tests.timers import timers
 from tests.waiting import until
 
 tooz = pytest.importorskip("tooz.coordination", reason="tooz is not installed: pip install -e '.[tooz-tests]'")
@@ -294,7 +295,6 @@ assert lock.is_still_owner() and me.get_members(b"g").get() and me.get_leader(b"
     subprocess.run([sys.executable, "-c", PROGRAM + forks, url], check=True)
 
 
-@pytest.mark.timing
 def test_a_killed_program_leaves_all_and_a_stopped_one_nothing(cluster, space, at):
     a, url = at("a"), f"vsync://{cluster['b'].socket}?space={space}"
     with subprocess.Popen(
@@ -303,7 +303,7 @@ def test_a_killed_program_leaves_all_and_a_stopped_one_nothing(cluster, space, a
         try:
             os.waitpid(program.pid, os.WUNTRACED)
             a.watch_leave_group(b"g", lambda event: event.member_id)
-            assert not a.get_lock(b"x").acquire(2.5)  # longer than a lease
+            assert not a.get_lock(b"x").acquire(1.25 * timers().lease / 1e6)  # longer than a lease
             terms = candidate(a)
             assert (terms, members(a), a.get_leader(b"g").get()) == ([], {b"program": NONE}, b"program")
         finally:
@@ -313,7 +313,6 @@ def test_a_killed_program_leaves_all_and_a_stopped_one_nothing(cluster, space, a
     assert a.get_lock(b"x").acquire(30)
 
 
-@pytest.mark.timing
 def test_a_restart_ends_locks_and_terms_and_members_come_back(cluster, at, thread):
     a, c, hasty = at("a"), at("c", timeout=120), at("c", timeout=0.1)
     c.join_group_create(b"g", {"n": 1})
@@ -340,7 +339,6 @@ def test_a_restart_ends_locks_and_terms_and_members_come_back(cluster, at, threa
     assert (len(terms), c.get_groups().get()) == (2, [b"g", b"left"])
 
 
-@pytest.mark.timing
 def test_a_daemon_that_stands_still_makes_no_second_holder_or_leader(cluster, at):
     a, c = at("a"), at("c")
     for each in a, c:
@@ -358,7 +356,6 @@ def test_a_daemon_that_stands_still_makes_no_second_holder_or_leader(cluster, at
     assert (len(terms), c.get_leader(b"g").get()) == (1, b"a")
 
 
-@pytest.mark.timing
 @pytest.mark.parametrize("fault", ["cut", "reset"])
 def test_a_remote_member_loses_its_lock_and_joins_at_another_node(cluster, at, fault, monkeypatch):
     monkeypatch.setattr("vsync.ipc.remote.dial.NEXT_S", 10)  # a slow node is not passed over
@@ -380,7 +377,6 @@ def test_a_remote_member_loses_its_lock_and_joins_at_another_node(cluster, at, f
         assert not lock.release()
 
 
-@pytest.mark.timing
 def test_a_minority_gives_no_answer_and_members_outlive_all_nodes(cluster, at):
     a, other = at("a"), at("a", b"other")
     for each in a, other:
@@ -395,4 +391,4 @@ def test_a_minority_gives_no_answer_and_members_outlive_all_nodes(cluster, at):
     cluster.kill("a")
     for name in "abc":
         cluster.restart(name)
-    assert until(lambda: members(a), seconds=60) == {b"a": NONE}
+    assert until(lambda: members(a)) == {b"a": NONE}

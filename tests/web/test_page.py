@@ -78,7 +78,6 @@ def test_sixteen_nodes_without_quorum_fit_any_window(browser):
                 assert browser.value("document.documentElement.scrollWidth") <= width
 
 
-@pytest.mark.timing
 def test_it_says_what_is_gone_and_recovers(browser):
     port, secret = free_ports(1)[0], "0123456789abcdef"
     with contextlib.closing(LiveCluster(1)) as one:

@@ -83,7 +83,6 @@ def test_a_break_ends_the_helper(start, locks, name):
     assert "is lost (broken)" in last_words(helper)
 
 
-@pytest.mark.timing
 def test_it_holds_across_a_planned_restart_and_ends_with_its_lease(start, cluster, locks, name):
     helper, answer = start()
     (before,) = locks.show(name, fresh=True).holders
@@ -102,7 +101,6 @@ def test_it_holds_across_a_planned_restart_and_ends_with_its_lease(start, cluste
         cluster.cont("a")
 
 
-@pytest.mark.timing
 @pytest.mark.parametrize("space", ["default", "missing"])
 def test_no_quorum_is_contention_with_a_cause(space, start):
     with LiveCluster(2) as two:

@@ -125,7 +125,6 @@ def test_a_killed_run_has_the_lock_until_its_command_has_ended(cluster: LiveClus
             assert not alive(grandchild)
 
 
-@pytest.mark.timing
 def test_a_killed_node_loses_its_locks_and_others_get_them(cluster: LiveCluster) -> None:
     told = threading.Event()
     with dlm.connect(cluster["a"].url) as at_a, dlm.connect(cluster["b"].url) as at_b:
@@ -142,7 +141,6 @@ def test_a_killed_node_loses_its_locks_and_others_get_them(cluster: LiveCluster)
             at_a.try_lock("moves")
 
 
-@pytest.mark.timing
 def test_a_stopped_nodes_handle_ends_before_another_is_granted(cluster: LiveCluster) -> None:
     """No push can come from a stopped daemon: the lease on the page ends the handle in time (pitfalls D1)."""
     with dlm.connect(cluster["b"].url) as at_b, dlm.connect(cluster["c"].url) as at_c:
@@ -161,7 +159,6 @@ def test_a_stopped_nodes_handle_ends_before_another_is_granted(cluster: LiveClus
             old.release()
 
 
-@pytest.mark.timing
 def test_a_node_alone_waits_for_quorum_or_says_so(cluster: LiveCluster) -> None:
     with dlm.connect(cluster["c"].url) as locks:
         held = locks.acquire("alone", timeout=LONG_S)
@@ -190,7 +187,6 @@ def _is_refused(locks: dlm.Client) -> bool:
         return True
 
 
-@pytest.mark.timing
 def test_a_leaving_node_ends_its_handles_first(cluster: LiveCluster) -> None:
     with dlm.connect(cluster["a"].url) as at_a, dlm.connect(cluster["b"].url) as at_b:
         held = at_a.acquire("leaves", timeout=LONG_S, keep=False)
@@ -203,7 +199,6 @@ def test_a_leaving_node_ends_its_handles_first(cluster: LiveCluster) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.timing
 def test_a_candidate_outlives_its_daemon(cluster: LiveCluster) -> None:
     fences: list[int] = []
     locks = dlm.Client(cluster["a"].url)
@@ -226,7 +221,6 @@ def test_a_candidate_outlives_its_daemon(cluster: LiveCluster) -> None:
     assert fences[0] < fences[1]
 
 
-@pytest.mark.timing
 def test_run_ends_its_command_when_the_node_dies(cluster: LiveCluster) -> None:
     arguments = ["--url", cluster["c"].url, "run", "job", "--", "sh", "-c", "echo $DLM_FENCE; exec sleep 1000"]
     with subprocess.Popen(

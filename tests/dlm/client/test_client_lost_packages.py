@@ -114,7 +114,6 @@ def test_recipes_and_records_need_no_access_to_packages():
 
 @pytest.mark.live
 @pytest.mark.long
-@pytest.mark.timing
 def test_a_release_a_loss_and_a_new_connection_need_no_import():
     with LiveCluster(1) as cluster:
         arguments = command(OUTLIVE_A_DAEMON, cluster["a"].url)

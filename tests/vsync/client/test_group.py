@@ -68,7 +68,7 @@ def test_b5_a_node_that_stops_gives_the_others_what_was_sent(tmp_path):
 
 
 @pytest.mark.long
-@pytest.mark.timing
+@pytest.mark.live
 def test_b5_a_node_that_stops_just_after_it_was_cut_off_says_that_messages_may_be_lost(tmp_path):
     with Nodes(tmp_path) as nodes:
         group = nodes[3].join("g")
@@ -81,7 +81,7 @@ def test_b5_a_node_that_stops_just_after_it_was_cut_off_says_that_messages_may_b
 
 
 @pytest.mark.long
-@pytest.mark.timing
+@pytest.mark.live
 def test_a_node_that_stops_after_it_was_cut_off_says_nothing_if_all_have_its_messages(tmp_path):
     with Nodes(tmp_path) as nodes:
         group, shared = nodes[3].join("g"), vsync.ReplicatedDict(nodes[3], "d")
@@ -130,7 +130,7 @@ def test_leaving_again_spares_a_later_membership(node):
 
 
 @pytest.mark.long
-@pytest.mark.timing
+@pytest.mark.live
 def test_b1_a_safe_send_raises_when_its_node_is_cut_off(tmp_path):
     with Nodes(tmp_path) as nodes:
         group = nodes[3].join("g")

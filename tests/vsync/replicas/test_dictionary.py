@@ -262,7 +262,7 @@ def test_tasks_and_threads_share_a_dictionary(nodes, name):
 
 
 @pytest.mark.long
-@pytest.mark.timing
+@pytest.mark.live
 def test_calls_in_a_minority_time_out_and_then_continue_with_the_writes_of_the_majority(tmp_path):
     with Nodes(tmp_path) as nodes, ReplicatedDict(nodes[3], "d") as three:
         one = ReplicatedDict(nodes[1], "d")
@@ -281,7 +281,7 @@ def test_calls_in_a_minority_time_out_and_then_continue_with_the_writes_of_the_m
 
 
 @pytest.mark.long
-@pytest.mark.timing
+@pytest.mark.live
 def test_the_last_copy_can_be_read_after_a_close_without_a_quorum(tmp_path):
     log = Log()
     with Nodes(tmp_path) as nodes:
@@ -320,7 +320,7 @@ def test_a_dictionary_that_has_stopped_gives_its_old_entries_only_after_close(no
     assert shared.copy() == {"k": 1}
 
 
-@pytest.mark.timing
+@pytest.mark.live
 @pytest.mark.long
 def test_b4_joiners_restarts_merges_and_pauses_lose_no_confirmed_write(tmp_path):
     confirmed, stop = {}, threading.Event()

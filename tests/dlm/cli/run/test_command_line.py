@@ -83,7 +83,6 @@ def waiters(locks, name):
 # -- long waits
 
 
-@pytest.mark.timing
 def test_a_long_wait_names_the_holder_once(cluster, locks, start):
     with locks.lock("held"):
         run = start(cluster["a"], "held", "true")
@@ -92,7 +91,6 @@ def test_a_long_wait_names_the_holder_once(cluster, locks, start):
     assert end(run) == (0, "", "")
 
 
-@pytest.mark.timing
 def test_a_wait_without_a_majority_gives_the_advice_of_the_daemon(unstarted, start):
     lonely = unstarted(3)
     lonely.restart("a")
@@ -105,7 +103,6 @@ def test_a_wait_without_a_majority_gives_the_advice_of_the_daemon(unstarted, sta
     assert re.search(f"not granted within 0.5 s: {advice}", err)
 
 
-@pytest.mark.timing
 def test_the_wait_covers_a_daemon_that_comes_late_or_restarts(unstarted, start):
     one = unstarted(1)
     early = start(one["a"], "--wait", "200", "job", "-c", "echo held; read line")
@@ -123,7 +120,6 @@ def test_the_wait_covers_a_daemon_that_comes_late_or_restarts(unstarted, start):
         assert "lost" not in err
 
 
-@pytest.mark.timing
 def test_a_standby_outlasts_its_daemon_and_then_names_the_holder(unstarted, start):
     one = unstarted(1)
     standby = start(one["a"], "job", "echo", "ran")
@@ -288,7 +284,6 @@ def test_with_no_fork_a_signal_withdraws_the_request(cluster, locks, start):
         until(lambda: not waiters(locks, "wanted"), "its end", LONG_S)
 
 
-@pytest.mark.timing
 def test_the_command_of_a_stopped_run_ends_with_the_lease(cluster, locks, start):
     process = start(cluster["a"], "stopped", "-c", "echo $$; exec sleep 1000")
     command = int(process.stdout.readline())

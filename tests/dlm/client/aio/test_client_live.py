@@ -86,7 +86,6 @@ asyncio.run(main())
                 assert held.valid
 
 
-@pytest.mark.timing
 @in_loop
 async def test_a_body_ends_when_its_daemon_is_killed(cluster: LiveCluster) -> None:
     told: list[str] = []
@@ -130,7 +129,6 @@ async def test_a_body_ends_when_its_daemon_is_stopped_before_another_has_the_loc
             assert again.fence > old.fence
 
 
-@pytest.mark.timing
 @in_loop
 async def test_a_candidate_outlives_its_daemon(cluster: LiveCluster) -> None:
     fences: list[int] = []

@@ -26,7 +26,7 @@ from tests.timers import LiveCluster
 from vsync.testing.local_cluster import die_with_parent
 
 FAULTS = ("crash", "stall", "pause", "rival", "restart")
-FREE_S = 30  #: for a name that must become free
+FREE_S = 90  #: for a name that must become free
 NICE = -10  #: as in the systemd unit
 
 

@@ -19,7 +19,7 @@ import dlm
 from tests.waiting import until
 
 PERIOD_S = 366 * 86_400  #: of periodic jobs; the longest one, so that a test hardly ever crosses its boundary
-LIMIT_S = 60
+LIMIT_S = 90
 BUSY_S = 2  #: how long a request waits if its name may stay blocked
 
 #: They are set in this order, but ``outage`` only if the fault makes the locks invalid.

@@ -9,7 +9,7 @@ from tests.dlm.client.idioms.faults import FAULTS, FREE_S, Scene, outcomes
 from tests.dlm.client.idioms.run import IDIOMS, Kind
 from tests.waiting import until
 
-pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing]
+pytestmark = [pytest.mark.live, pytest.mark.long]
 
 FORGOTTEN_AFTER_S = 90  #: as the manual says
 

@@ -18,7 +18,7 @@ from tests.dlm.client.three import Three
 from tests.in_loop import in_loop, soon
 from tests.waiting import until
 
-pytestmark = pytest.mark.timing
+pytestmark = pytest.mark.live
 
 InThread = Callable[[Callable[[], Any]], Any]
 LONG_S = 30.0

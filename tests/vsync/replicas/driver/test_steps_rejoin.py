@@ -21,7 +21,7 @@ from vsync import ReplicatedDict
 from vsync.ipc import restart_note
 from vsync.replicas.driver import steps
 
-pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing]
+pytestmark = [pytest.mark.live, pytest.mark.long]
 
 
 @pytest.fixture(scope="module")

@@ -145,7 +145,6 @@ def test_a_killed_client_leaves_the_value_block_of_its_idle_lock_valid(cluster: 
 
 
 @pytest.mark.long
-@pytest.mark.timing
 def test_nothing_is_taken_again_while_the_daemon_is_stopped(cluster: LiveCluster) -> None:
     with dlm.connect(cluster["b"].url) as at_b, dlm.connect(cluster["c"].url) as at_c:
         with at_b.lock("frozen", timeout=LONG_S, cache=True) as old:

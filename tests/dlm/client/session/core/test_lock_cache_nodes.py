@@ -190,7 +190,7 @@ def test_an_idle_lock_is_not_listed_and_keeps_no_lockspace(
         mine.acquire(name, cache=True)
 
 
-@pytest.mark.timing
+@pytest.mark.live
 def test_an_idle_lock_goes_with_its_node_and_comes_back_with_another_fence() -> None:
     with Three.started() as three:
         mine, name = three.client("c"), b"x"
@@ -222,7 +222,7 @@ def ended(three: Three) -> None:
     three.wait_members(3)
 
 
-@pytest.mark.timing
+@pytest.mark.live
 def test_an_idle_lock_outlives_an_outage_that_nobody_used(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(cached_locks, "CACHED_FOR_US", 3_600_000_000)
     with Three.started() as three:
@@ -235,7 +235,7 @@ def test_an_idle_lock_outlives_an_outage_that_nobody_used(monkeypatch: pytest.Mo
         assert mine._latest_session.cache.hits == 1
 
 
-@pytest.mark.timing
+@pytest.mark.live
 def test_an_idle_lock_is_not_taken_when_its_lease_is_over() -> None:
     with Three.started() as three:
         mine, name = three.client("c"), b"x"

@@ -13,7 +13,7 @@ from vsync.ipc.framing import encode
 from vsync.ipc.remote import dial
 from vsync.ipc.remote.key_changes import revoke_key
 
-pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing]
+pytestmark = [pytest.mark.live, pytest.mark.long]
 
 #: A keep time would hide a missing wait for the lease. The short consensus timeout allows a lease of 1200 ms.
 TIMING = {"keep_ms": 0, "consensus_ms": 150, "join_ms": 20}
@@ -68,8 +68,8 @@ def shorter_lease_then_reset(site, relay, name):
 
 
 ENDS = (
-    silence, reset_at_the_node_only, revocation, broken, forced_release, drain_and_purge, shorter_lease_then_reset,
-    goodbye, quick_restart,
+    silence, reset_at_the_node_only, revocation, broken, forced_release, drain_and_purge, goodbye, quick_restart,
+    pytest.param(shorter_lease_then_reset, marks=pytest.mark.timing),
 )  # fmt: skip
 
 

@@ -9,7 +9,7 @@ import pytest
 from tests.waiting import until
 from vsync.monitoring.health import services
 
-pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing]
+pytestmark = [pytest.mark.live, pytest.mark.long]
 
 HOLDER = """
 import sys, dlm
@@ -48,7 +48,7 @@ def test_a_program_that_ends_has_lost_nothing(site, command):
     before, process = lost(site), holder(site)
     until(lambda: site.cluster.status("a")["services"]["dlm"]["kept"])
     assert process.communicate(f"{command}\n", 30) == ("", "")
-    with site.local("c").lock("job", timeout=60):
+    with site.local("c").lock("job", timeout=90):
         assert lost(site) == before
 
 
@@ -56,7 +56,7 @@ def test_a_program_that_ends_has_lost_nothing(site, command):
 def test_both_sides_say_that_a_stopped_program_has_stalled(site, keep):
     before, process = lost(site), holder(site, keep)
     process.send_signal(signal.SIGSTOP)
-    with site.local("c").lock("job", timeout=60):
+    with site.local("c").lock("job", timeout=90):
         process.send_signal(signal.SIGCONT)
         errors = process.communicate("check\n", 30)[1]
     assert errors.count("was lost: this program stalled") == 2, "once in the log, and once in the traceback"

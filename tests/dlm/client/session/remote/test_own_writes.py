@@ -100,7 +100,6 @@ def test_an_interrupted_caller_does_not_shorten_the_lease_with_an_old_request(si
 
 
 @pytest.mark.long
-@pytest.mark.timing
 @pytest.mark.timeout(120, method="thread")
 def test_a_handler_that_interrupts_a_write_for_three_leases_costs_no_lock(site):
     locks = site.connect(site.url("a"), keep=False)

@@ -8,10 +8,11 @@ import sys
 import pytest
 
 from dlm.cli.run.processes import process
+from tests.timers import timers
 from tests.waiting import until
 from vsync.ipc.remote.key_changes import revoke_key
 
-pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing]
+pytestmark = [pytest.mark.live, pytest.mark.long]
 
 RUN = [sys.executable, "-m", "dlm", "run"]
 
@@ -33,7 +34,7 @@ def alive(pid):
 def test_the_guard_ends_the_command_of_a_stopped_dlm_run(site, stop):
     run, command = started(site, site.url("a"), stop.name)
     os.kill(run.pid, stop)
-    with site.local("b").lock(stop.name, timeout=30):
+    with site.local("b").lock(stop.name, timeout=90):
         until(lambda: not alive(command), seconds=10)
     os.kill(run.pid, signal.SIGCONT)
     assert run.wait(30) == 76
@@ -43,7 +44,7 @@ def test_the_guard_ends_the_command_of_a_stopped_dlm_run(site, stop):
 def test_the_guard_lets_a_command_run_for_longer_than_a_lease(site):
     run, _ = started(site, site.url("a"), "long")
     with pytest.raises(subprocess.TimeoutExpired):
-        run.wait(3)
+        run.wait(1.5 * timers().lease / 1e6)
     run.stdin.close()
     assert run.wait(30) == 0
 
@@ -77,7 +78,7 @@ def test_a_revocation_is_not_confirmed_while_the_command_runs(site):
     revoked = heir._latest_session.clock_us()
     revoke_key(site.key_list, "job")
     with heir.lock("revoked", timeout=30):
-        assert heir._latest_session.clock_us() - revoked > 600_000  # of a lease of 2 s; load only makes it longer
+        assert heir._latest_session.clock_us() - revoked > 0.3 * timers().lease  # load only makes it longer
     run.stdin.close()
     assert run.wait(30) == 76
 

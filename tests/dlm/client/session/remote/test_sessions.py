@@ -188,7 +188,6 @@ def test_a_node_that_drains_is_taken_last(site):
             assert client.node == taken
 
 
-@pytest.mark.timing
 @pytest.mark.parametrize("fault", ["kill", "stop"])
 def test_another_node_is_tried(site, fault):
     locks = site.connect(site.url("a", "b"), patience=30)
@@ -202,7 +201,6 @@ def test_another_node_is_tried(site, fault):
         assert again.fence > held.fence
 
 
-@pytest.mark.timing
 def test_a_client_with_a_choice_leaves_a_node_without_quorum(site):
     choosing, bound = site.connect(site.url("a", "b")), site.connect(site.url("a"))
     held = bound.acquire("bound", timeout=90)  # else it would leave, too: its address may be that of a balancer

@@ -99,7 +99,6 @@ def test_a_dropped_client_that_holds_nothing_is_closed(site):
     until(lambda: all(now <= then + 2 for now, then in zip(count(), before, strict=True)))
 
 
-@pytest.mark.timing
 def test_a_client_does_not_connect_again_to_the_stopping_node_that_it_leaves(site, monkeypatch):
     held, ports, connect = site.remote().acquire("moves", keep=True), [], dial._connect
     monkeypatch.setattr(dial, "_connect", lambda address: ports.append(address[1]) or connect(address))
@@ -108,7 +107,6 @@ def test_a_client_does_not_connect_again_to_the_stopping_node_that_it_leaves(sit
     assert ports == [site.ports["b"]]
 
 
-@pytest.mark.timing
 def test_retries_slow_down_and_name_their_cause_once(site, caplog):
     ports = free_ports(2)
     locks = dlm.Client(address(site, *ports), patience=6)

@@ -13,12 +13,12 @@ import pytest
 
 import dlm
 from tests.dlm.client.session.restarts.site import LONG_S, Watch
+from tests.timers import timers
 from tests.waiting import until
 from vsync.testing.local_cluster import die_with_parent, free_ports
 
-pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing]
+pytestmark = [pytest.mark.live, pytest.mark.long]
 
-BEYOND_THE_SESSION_TIMEOUT_S = 5
 
 HAPROXY = """
 global
@@ -62,6 +62,10 @@ print("ready", flush=True)
 input()
 term.check()
 """
+
+
+def beyond_the_session_timeout_s():
+    return 2.5 * timers().lease / 1e6
 
 
 def start(site, *command):
@@ -129,17 +133,18 @@ def test_a_term_survives_a_reload_of_haproxy_and_a_rolling_restart_behind_it(sit
 def test_a_remote_holder_renews_its_lease_at_a_breakpoint(site):
     holder = start_holder(site, AT_A_BREAKPOINT, site.url("a"))
     with pytest.raises(dlm.LockTimeout):
-        site.local("b").acquire("debugged", timeout=BEYOND_THE_SESSION_TIMEOUT_S)
+        site.local("b").acquire("debugged", timeout=beyond_the_session_timeout_s())
     finish(holder)
 
 
+@pytest.mark.timing
 @pytest.mark.parametrize("limited", ["client", "daemon"])
 def test_a_cpu_limit_costs_a_remote_holder_no_lock(site, limited):
     holder = start_holder(site, BUSY, site.url(*"abc"))
     rival = site.local("b")
     with cpu_limit(holder if limited == "client" else site.cluster["a"].process):
         with pytest.raises(dlm.LockTimeout):
-            rival.acquire("busy", timeout=BEYOND_THE_SESSION_TIMEOUT_S)
+            rival.acquire("busy", timeout=beyond_the_session_timeout_s())
         rival.acquire("another", timeout=LONG_S).release()
     finish(holder)
 
@@ -148,6 +153,6 @@ def test_a_local_leader_that_hangs_stays_the_leader(site):
     leader = start_holder(site, LEADS, site.cluster["a"].url)
     leader.send_signal(signal.SIGSTOP)
     with pytest.raises(dlm.LockTimeout):
-        site.local("b").election("scheduler").campaign(BEYOND_THE_SESSION_TIMEOUT_S)
+        site.local("b").election("scheduler").campaign(beyond_the_session_timeout_s())
     leader.send_signal(signal.SIGCONT)
     finish(leader)

@@ -15,7 +15,7 @@ from dlm.client.session.core.dialer import Dialer
 from tests.dlm.client.session.restarts.site import KEEP_MS, LONG_S
 from tests.waiting import until
 
-pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing]
+pytestmark = [pytest.mark.live, pytest.mark.long]
 BEFORE_EXPIRY_S = KEEP_MS / 2000  #: a lock that stays parked causes a timeout
 
 

@@ -104,7 +104,6 @@ child.join()
 """
 
 
-@pytest.mark.timing
 def test_a_thread_that_outlives_the_target_of_its_process_keeps_its_lock_in_a_restart(site):
     command = [sys.executable, "-c", OUTLIVES_THE_TARGET, site.url("a")]
     program = site.stack.enter_context(
@@ -133,7 +132,6 @@ child.join()
 """
 
 
-@pytest.mark.timing
 def test_the_lock_of_a_process_that_exits_after_its_threads_is_not_kept(site):
     command, rival = [sys.executable, "-c", LEAVES_AN_IDLE_POOL, site.url("a")], site.local("b")
     program = site.stack.enter_context(subprocess.Popen(command, stdin=subprocess.PIPE, text=True))

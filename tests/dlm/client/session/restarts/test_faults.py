@@ -16,7 +16,7 @@ from tests.dlm.client.fakes import InThread
 from tests.dlm.client.session.restarts.site import KEEP_MS, LONG_S, Watch
 from tests.waiting import until
 
-pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing, pytest.mark.timeout(240)]
+pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timeout(240)]
 
 
 def waiter_for(site, name):

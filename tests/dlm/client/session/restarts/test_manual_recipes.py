@@ -45,7 +45,6 @@ def test_a_remote_leader_finishes_its_work_after_sigterm_and_hands_over(site):
     election.campaign(BEFORE_KEEP_TIME_S).resign()
 
 
-@pytest.mark.timing
 def test_shards_follow_the_workers_and_stay_through_a_rolling_restart(site):
     observer = site.local("c", patience=LONG_S)
     shards = [f"shards/{number}" for number in range(32)]

@@ -84,7 +84,6 @@ def test_a_remote_run_that_is_paused_leaves_no_command_running(site):
     assert run.wait(LONG_S) == 76
 
 
-@pytest.mark.timing
 def test_the_limit_of_a_kept_lock_continues_through_a_restart(site):
     holders = {"local": site.local("a"), "remote": site.remote("a")}
     handles = {where: locks.acquire(f"kept/{where}", max_hold=20, keep=True) for where, locks in holders.items()}

@@ -7,16 +7,16 @@ import subprocess
 import sys
 
 import pytest
+from dlm.recipes.former_semaphore import FormerRecipe
 
 import dlm
 from dlm.client.session.deadline import Deadline
-from dlm.recipes.former_semaphore import FormerRecipe
 from tests.dlm.client.fakes import InThread
 from tests.dlm.client.session.restarts.site import LONG_S, Site
 from tests.waiting import until
 from vsync.testing.local_cluster import die_with_parent
 
-pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing, pytest.mark.timeout(240)]
+pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timeout(240)]
 WAITER = "import dlm, sys; dlm.connect(sys.argv[1]).semaphore('licences', 4).acquire()"
 
 

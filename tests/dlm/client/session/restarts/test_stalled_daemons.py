@@ -12,7 +12,7 @@ from tests.waiting import until
 from vsync.helpers.clock import boot_us
 from vsync.ipc.remote import dial
 
-pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing, pytest.mark.timeout(240)]
+pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timeout(240)]
 
 
 def rests(client):

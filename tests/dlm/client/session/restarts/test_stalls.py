@@ -11,7 +11,7 @@ import dlm
 from tests.dlm.client.session.restarts.site import KEEP_MS, LONG_S
 from tests.waiting import until
 
-pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing, pytest.mark.timeout(240)]
+pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timeout(240)]
 
 HOLDS_THE_GIL = """
 import ctypes, sys, dlm

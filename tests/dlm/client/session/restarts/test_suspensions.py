@@ -1,4 +1,4 @@
-"""Default locks of threads in a fault that outlasts their time, on daemons with the settings of ``vsync init``."""
+"""Default locks of threads in a fault that outlasts their time, on daemons with a keep time of five leases."""
 
 import contextlib
 import math
@@ -10,17 +10,17 @@ import pytest
 import dlm
 from tests.dlm.client.fakes import InThread
 from tests.dlm.client.session.restarts.site import LONG_S, Site
+from tests.timers import timers
 from tests.waiting import until
-from vsync.types.settings import Settings
 
-pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing, pytest.mark.timeout(240)]
+pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timeout(240)]
 
 PERIOD_S = 300 * 86_400
 
 
 @pytest.fixture(scope="module")
 def running():
-    site = Site(keep_ms=Settings().timing.keep // 1000)
+    site = Site(keep_ms=timers().keep // 1000)
     with site.cluster:
         yield site
 

@@ -10,7 +10,7 @@ import pytest
 from tests.waiting import until
 
 tooz = pytest.importorskip("tooz.coordination", reason="tooz is not installed: pip install -e '.[tooz-tests]'")
-pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing, pytest.mark.timeout(240)]
+pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timeout(240)]
 
 SERVICE = """
 import os, signal, sys

@@ -10,15 +10,20 @@ from tests.dlm.client.session.scenarios.hosts import kinds_of_hosts
 kind = kinds_of_hosts(remote=False)
 
 
+def keep_time(request):
+    """A module may set the keep time of its daemons in ``KEEP_MS``. Embedded nodes have none."""
+    return {"timing": {"keep_ms": request.module.KEEP_MS}} if hasattr(request.module, "KEEP_MS") else {}
+
+
 @pytest.fixture(scope="module")
-def one_node(kind, tmp_path_factory):
-    with contextlib.closing(kind(1, tmp_path_factory.mktemp("one"))) as hosts:
+def one_node(kind, tmp_path_factory, request):
+    with contextlib.closing(kind(1, tmp_path_factory.mktemp("one"), **keep_time(request))) as hosts:
         yield hosts
 
 
 @pytest.fixture(scope="module")
-def three_nodes(kind, tmp_path_factory):
-    with contextlib.closing(kind(3, tmp_path_factory.mktemp("three"))) as hosts:
+def three_nodes(kind, tmp_path_factory, request):
+    with contextlib.closing(kind(3, tmp_path_factory.mktemp("three"), **keep_time(request))) as hosts:
         yield hosts
 
 

@@ -60,9 +60,9 @@ class Hosts:
 
 
 class Daemons(Hosts):
-    def __init__(self, count, folder):
+    def __init__(self, count, folder, timing=None):
         super().__init__(count)
-        self.cluster = LiveCluster(count)
+        self.cluster = LiveCluster(count, timing=timing)
         self.close = self.cluster.close
 
     def address(self, name="a"):
@@ -95,8 +95,8 @@ class Daemons(Hosts):
 
 
 class RemoteDaemons(Daemons):
-    def __init__(self, count, folder):
-        super().__init__(count, folder)
+    def __init__(self, count, folder, timing=None):
+        super().__init__(count, folder, timing)
         self.access = RemoteAccess(self.cluster)
 
     def address(self, name="a"):
@@ -116,7 +116,7 @@ class LatestNode:
 
 
 class Embedded(Hosts):
-    def __init__(self, count, folder):
+    def __init__(self, count, folder, timing=None):
         super().__init__(count)
         self.folder, self.hub = folder, MemoryHub()
         self.peers = tuple(Peer(n, name, (f"127.0.0.1:{n}",)) for n, name in enumerate(self.names, 1))

@@ -14,7 +14,10 @@ from tests.dlm.client.session.scenarios.hosts import LONG_S
 from tests.in_loop import in_loop
 from tests.waiting import until
 
-pytestmark = [pytest.mark.long, pytest.mark.timing]
+pytestmark = [pytest.mark.long, pytest.mark.live]
+
+#: A single daemon grants nothing for the keep time after a crash, and no test here needs a lock to be kept.
+KEEP_MS = 1000
 
 
 def test_01_lock_objects_decorators_and_lockspaces_work_after_a_restart(host):
