@@ -10,11 +10,13 @@ from tests.effort import ROOT
 TIERS = ("gate", "simulators", "live")
 #: The README's tests are the gate's cases in these places: the main job, and the pure core of both packages.
 #: They need no optional package.
-QUICK = (
-    "tests/live/test_main_job.py",
-    *(f"tests/vsync/{name}/" for name in ("core", "quorum", "ring", "services", "store", "types")),
-    "tests/vsync/test_wire.py",
-    *(f"tests/dlm/{name}/" for name in ("node", "table", "types")),
+QUICK = tuple(
+    f"tests/{place}"
+    for place in (
+        "live/test_main_job.py",
+        *("vsync/core/", "vsync/quorum/", "vsync/ring/", "vsync/services/", "vsync/store/", "vsync/types/"),
+        *("vsync/test_wire.py", "dlm/node/", "dlm/table/", "dlm/types/"),
+    )
 )
 
 

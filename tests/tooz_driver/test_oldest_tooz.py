@@ -9,6 +9,5 @@ WORDS = "page or thread or reader or group or partitioner or odd_ids or forked o
 
 @pytest.mark.live
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("marks", ["not timing", pytest.param("timing", marks=pytest.mark.timing)])
-def test_the_driver(marks):
-    passes("tests/tooz_driver/test_driver.py", "-k", WORDS, "-m", marks, PYTHONPATH=str(installed("oldest-tooz")))
+def test_the_driver():
+    passes("tests/tooz_driver/test_driver.py", "-k", WORDS, PYTHONPATH=str(installed("oldest-tooz")))
