@@ -55,6 +55,7 @@ def holder(cluster):
         yield client
 
 
+@pytest.mark.smoke
 def test_the_command_breaks_one_reader_or_all(cluster, locks, holder, capsys):
     told = []
     readers = [

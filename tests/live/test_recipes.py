@@ -112,6 +112,7 @@ class Changes:
         return [leader and leader.identity for leader in self.seen]
 
 
+@pytest.mark.smoke
 def test_a_killed_leader_is_followed(unharmed: LiveCluster) -> None:
     with dlm.connect(unharmed["b"].url) as there, dlm.connect(unharmed["c"].url) as watching:
         with program(LEADER, unharmed["a"], "jobs") as (leader, fence):
@@ -146,6 +147,7 @@ def test_a_killed_leaders_node_is_followed(cluster: LiveCluster) -> None:
         term.resign()
 
 
+@pytest.mark.smoke
 def test_a_killed_holders_permits_come_back(unharmed: LiveCluster) -> None:
     with dlm.connect(unharmed["b"].url) as there, dlm.connect(unharmed["c"].url) as third:
         with program(PERMITS, unharmed["a"], "pool") as (holder, fence):
@@ -179,6 +181,7 @@ def arrived(locks: dlm.Client, name: str) -> bool:
     return any(row.waiters for row in locks.ls(f"{name}/barrier"))
 
 
+@pytest.mark.smoke
 def test_a_killed_party_does_not_count(unharmed: LiveCluster) -> None:
     with contextlib.ExitStack() as stack:
         first, second, third = (

@@ -52,6 +52,7 @@ def events_of_b(locks: dlm.Client) -> list[str]:
     return [event.what for event in locks.history("nightly") if event.node == 2 and not event.of_name]
 
 
+@pytest.mark.smoke
 def test_record_and_replay(tmp_path: Path) -> None:
     file = tmp_path / "a.dlmrec"
     with LiveCluster(3) as cluster:

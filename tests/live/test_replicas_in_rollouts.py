@@ -63,6 +63,7 @@ def test_rolling_deploys_that_start_the_new_program_first(site):
         fleet.verify()
 
 
+@pytest.mark.smoke
 def test_rolling_deploys_that_stop_the_old_program_first(site):
     _, places = site
     with Fleet() as fleet:

@@ -67,6 +67,7 @@ def names(node: LocalNode) -> list[str]:
         return [space.name for space in locks.spaces()]
 
 
+@pytest.mark.smoke
 def test_made_here_used_there(cluster: LiveCluster) -> None:
     with dlm.connect(cluster["a"].url, space="web") as at_a, dlm.connect(cluster["b"].url) as plain:
         at_b = plain.space("web", create=False)

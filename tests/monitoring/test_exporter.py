@@ -44,6 +44,7 @@ def port(cluster, monkeypatch):
         yield port
 
 
+@pytest.mark.smoke
 def test_formats_and_paths(port):
     assert get(port, "/metrics", Accept="application/openmetrics-text; version=1.0.0")[1].endswith("# EOF\n")
     assert get(port, "/livez?verbose") == OK

@@ -66,6 +66,7 @@ def candidate(coordinator):
     return terms
 
 
+@pytest.mark.smoke
 def test_the_program_of_the_page_runs(cluster):
     page = (Path(__file__).parents[2] / "docs/tooz.md").read_text()
     (program,) = re.findall(r"```python\n(.*?)```", page, re.DOTALL)

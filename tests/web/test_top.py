@@ -142,6 +142,7 @@ def test_a_pipe_gets_one_whole_frame(cluster, tmp_path, capsys):
 
 
 @pytest.mark.parametrize(("width", "height"), [(80, 23), (40, 15), (132, 50)])
+@pytest.mark.smoke
 def test_a_large_cluster_fits_and_says_what_is_left_out(cluster, width, height):
     with contextlib.closing(Monitor(cluster["a"].url, "test")) as monitor:
         state = until(lambda: ((state := monitor.snapshot())["locks"] or {}).get("waits") and state)

@@ -51,6 +51,7 @@ def up_to(last, group):
     return list(itertools.takewhile(last.__ne__, messages(group)))
 
 
+@pytest.mark.smoke
 def test_members_and_watchers_see_the_data(host):
     with host.watch("web") as early, host.join("web", data="här") as group, host.watch("web") as late:
         assert next(early).members == ()
@@ -117,6 +118,7 @@ def test_a_handler_may_send_at_any_step_of_a_send(host):
             assert sorted(up_to(b"after", group)) == [b"inner", b"outer", b"waited"], where
 
 
+@pytest.mark.smoke
 def test_no_batch_follows_an_interrupted_one_that_waits_at_the_node():
     requests = []
 

@@ -70,6 +70,7 @@ def gone(pid: int) -> bool:
         return True
 
 
+@pytest.mark.smoke
 def test_it_is_used_like_any_node(node: vsync.Node) -> None:
     assert node.pid != os.getpid()
     assert os.getsid(node.pid) == node.pid

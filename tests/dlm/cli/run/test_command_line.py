@@ -91,6 +91,7 @@ def test_a_long_wait_names_the_holder_once(cluster, locks, start):
     assert end(run) == (0, "", "")
 
 
+@pytest.mark.smoke
 def test_a_wait_without_a_majority_gives_the_advice_of_the_daemon(unstarted, start):
     lonely = unstarted(3)
     lonely.restart("a")

@@ -41,6 +41,7 @@ def cluster(shared_cluster: LiveCluster) -> LiveCluster:
 
 @in_loop
 @pytest.mark.long
+@pytest.mark.smoke
 async def test_two_nodes_take_turns_and_a_cancelled_wait_is_gone(cluster: LiveCluster) -> None:
     threads = set(threading.enumerate())
     async with dlm.AsyncClient(cluster["a"].url) as at_a, dlm.AsyncClient(cluster["b"].url, name="waiter") as at_b:

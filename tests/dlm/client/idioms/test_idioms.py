@@ -14,7 +14,7 @@ pytestmark = [pytest.mark.live, pytest.mark.long]
 FORGOTTEN_AFTER_S = 90  #: as the manual says
 
 
-@pytest.mark.parametrize("fault", FAULTS)
+@pytest.mark.parametrize("fault", [pytest.param(FAULTS[0], marks=pytest.mark.smoke), *FAULTS[1:]])
 def test_each_idiom_has_the_right_outcome(fault):
     seen = outcomes(fault)
     problems = [

@@ -55,6 +55,7 @@ def keeper(
             process.kill()
 
 
+@pytest.mark.smoke
 def test_clients_of_two_daemons_take_turns(cluster: LiveCluster) -> None:
     with dlm.connect(cluster["a"].url) as at_a, dlm.connect(cluster["b"].url) as at_b:
         storage = dlm.FencedResource()

@@ -23,6 +23,7 @@ from vsync.monitoring import health
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
 
+@pytest.mark.smoke
 def test_a_lock_excludes_and_a_close_frees_it_without_a_wait(site):
     remote, local = site.connect(site.url("a"), name="job"), site.local("b")
     held = remote.acquire("x", timeout=30)
