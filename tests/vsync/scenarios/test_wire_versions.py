@@ -3,6 +3,7 @@
 import pkgutil
 import re
 from dataclasses import replace
+from itertools import permutations
 from pathlib import Path
 
 import pytest
@@ -23,6 +24,12 @@ class TooOld(FormerCore):
     """It speaks the same wire version as the current code, but also accepts an older one."""
 
     wire_min, wire_max = 5, 6
+
+
+class Unnamed(FormerCore):
+    """Its JOINs are those of the current code, but it names no release in the commit token."""
+
+    commit_keys = FormerCore.commit_keys - {RELEASE_ASIDE}
 
 
 class Older(TooOld):
@@ -54,7 +61,7 @@ def test_a_rolling_upgrade_works_after_the_spoken_version_has_risen(keep, monkey
             assert cluster[node].core.engine.info.wire_max == SPOKEN_VERSION + 1
 
 
-@pytest.mark.parametrize("old", [TooOld, Older])
+@pytest.mark.parametrize("old", [Unnamed, TooOld, Older])
 def test_a_node_that_is_too_old_is_refused_with_advice(old):
     cores = dict.fromkeys((1, 2, 3), Core)
     with cluster_of(cores) as cluster:
@@ -73,11 +80,12 @@ def test_a_node_that_is_too_old_is_refused_with_advice(old):
         assert [each["gather_entered"] for each in counters] == before
 
 
+@pytest.mark.parametrize("old", [Unnamed, TooOld])
 @pytest.mark.parametrize("down_s", [0, 30])
 @pytest.mark.parametrize(("size", "new"), [(3, 1), (3, 2), (3, 3), (5, 1), (5, 4)])
-def test_a_node_that_is_upgraded_too_early_does_not_disturb_the_old_ones(size, new, down_s):
+def test_a_node_that_is_upgraded_too_early_does_not_disturb_the_old_ones(size, new, down_s, old):
     """Only one side refuses the other: the old nodes would form a ring with it."""
-    cores = dict.fromkeys(range(1, size + 1), TooOld)
+    cores = dict.fromkeys(range(1, size + 1), old)
     with cluster_of(cores) as cluster:
         cluster.settle()
         cores[new] = Core
@@ -89,6 +97,37 @@ def test_a_node_that_is_upgraded_too_early_does_not_disturb_the_old_ones(size, n
         assert {view.nodes for view in cluster[new].recorder.views} == {(new,)}
         assert {problem["code"] for problem in refusals(cluster[new]).values()} == {"release_too_old"}
         assert pauses(cluster, 20) == 0
+
+
+@pytest.mark.parametrize("simultaneously", [False, True])
+@pytest.mark.parametrize(
+    ("size", "old", "new"), [*((3, *pair) for pair in permutations((1, 2, 3), 2)), (5, 2, 4), (5, 4, 2), (5, 1, 5)]
+)
+def test_nodes_of_the_last_release_do_not_bring_a_refused_node_into_the_ring(size, old, new, simultaneously):
+    """They accept both nodes, and propose rings with both."""
+    cores = dict.fromkeys(range(1, size + 1), FormerCore) | {old: Unnamed}
+    with cluster_of(cores) as cluster:
+        cluster.settle()
+        cores[new] = Core
+        for node in cores if simultaneously else [new]:
+            cluster.crash(node)
+            cluster.restart(node)
+        cluster.advance(15)
+        assert not [view for view in cluster[new].recorder.views if old in view.nodes]
+        assert len(primary(cluster)) == size - 1
+        assert pauses(cluster, 10) == 0
+        assert refusals(cluster[new])[old]["code"] == "release_too_old"
+
+
+def test_a_refused_node_is_welcome_after_its_upgrade():
+    cores = {1: Core, 2: Core, 3: Core}
+    with cluster_of(cores) as cluster:
+        for core, members in ((Unnamed, [1, 2]), (FormerCore, [1, 2, 3])):
+            cores[3] = core
+            cluster.crash(3)
+            cluster.restart(3)
+            cluster.advance(10)
+            assert primary(cluster) == members
 
 
 def test_the_design_page_lists_the_keys_of_the_commit_token():
