@@ -27,7 +27,7 @@ class StateDirectoryError(VsyncError, OSError):
 
 
 class SnapshotError(VsyncError, OSError):
-    """A snapshot file of release 0.6.0 cannot be imported. The file is left unchanged.
+    """A snapshot file cannot be imported. The file is left unchanged.
 
     It is unreadable, belongs to another replicated state, or has a newer format.
     """

@@ -99,7 +99,7 @@ def _name_holders(heading: str, report: Report) -> None:
 
 def _suggest_breaks(report: Report) -> None:
     """A break needs a quorum, and is suggested only with its token."""
-    rows = [row for row in report["held"] if row.get("fence")] if report["without_node"] is not None else []
+    rows = [row for row in report["held"] if row["fence"]] if report["without_node"] is not None else []
     if rows:
         say("If a program is stuck, take its lock away:", err=True)
     for row in rows:

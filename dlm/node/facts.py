@@ -35,7 +35,7 @@ ACCEPT = "check the jobs and counters, then run dlm accept-loss"
 _CAUSES = {
     DISKS_LOST: "most nodes have lost their stored copies",
     OVERRIDDEN: "an operator has continued without a majority of the stored copies",
-    NOT_BINDING: "they come from a backup, or from a time when a node ran 0.6.0",
+    NOT_BINDING: "they come from a backup, or from a time when a node did not store them",
 }
 _NOUNS = {Purpose.JOB: "job record", Purpose.COUNTER: "counter", Purpose.GROUP: "tooz group"}
 _DELETES = {Purpose.JOB: "dlm reset-once", Purpose.COUNTER: "dlm delete-counter"}

@@ -8,7 +8,8 @@ from typing import NamedTuple
 MAX_PERMITS = 1024
 SEMAPHORE_MARK = b"sem1"  #: begins the value block of a gate
 
-#: Refusals: the request must be made as in release 0.6.0; the semaphore is in use with another size.
+#: Refusals: the request is void, and must be repeated; the semaphore is in use with another size. The first has its
+#: name from the library of 0.7.0, which answers it with a recipe of plain locks.
 FORMER_RECIPE, MISMATCH = "former_recipe", "mismatch"
 
 PART_OF_PERMIT = b"/permits/"  #: of its name; a quick test that spares plain locks the work for semaphores

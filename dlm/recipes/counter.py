@@ -1,14 +1,13 @@
 """A counter: a decimal number in the value block of the pinned name ``NAME/counter``.
 
 The verb ``count`` adds to it or reads it without a lock (``dlm.table.facts.counters``). Where the node says that
-this is not possible, the counter is changed under EX, as the library of 0.6.0 always does.
+this is not possible, the counter is changed under EX.
 """
 
 from __future__ import annotations
 
 import math
 import operator
-from contextlib import suppress
 from typing import Any
 
 from dlm.client.session import refusals
@@ -19,7 +18,7 @@ from dlm.client.session.lock_client import LockClient
 from dlm.client.session.requests import LockRequest
 from dlm.client.session.session import Session
 from dlm.client.session.with_blocks import Block
-from dlm.errors import InvalidRequest, LockLost, LockTimeout, NotConnected, NotSupported
+from dlm.errors import InvalidRequest, LockLost, LockTimeout, NotConnected
 from dlm.recipes import pins
 from dlm.recipes.copying import ProcessBound
 from dlm.recipes.mistakes import needs_client
@@ -62,9 +61,8 @@ class CounterBase(ProcessBound):
             limit = Deadline(TRY_PATIENCE_S)  # for the disks
             if _has_count(session):
                 reply = session.request("count", {"space": session.space, "name": self._key}, None, GRACE_S)
-                with suppress(NotSupported):
-                    if "value" in (result := await session.answer(reply, self._key, limit, is_query=True)):
-                        return bytes(result["value"])
+                if "value" in (result := await session.answer(reply, self._key, limit, is_query=True)):
+                    return bytes(result["value"])
             held = LockHandle(session, self._key, Mode.NL)
             asked = LockRequest(claims, held, FOREVER, Flag.EXPEDITE, no_quorum="fail", xid=0)
             await asked.granted_to_query(limit)
@@ -190,7 +188,7 @@ class CounterBase(ProcessBound):
             return self._unknown(args["amount"], reply.error, "evicted")
         if code is None and not session.root.counts_ended:
             return self._unknown(args["amount"], reply.error, "daemon_gone")
-        return _USE_LOCK if code == "unknown_verb" else refusals.result(reply, self._key)
+        return refusals.result(reply, self._key)
 
     async def _lock(self, claims: Claims, session: Session, deadline: Deadline) -> tuple[LockHandle, int]:
         """Lock and pin the counter. Return the lock and the number."""

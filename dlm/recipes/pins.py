@@ -16,7 +16,7 @@ from dlm.client.session.flows import Claims, Flow
 from dlm.client.session.handle import LockHandle
 from dlm.client.session.lock_client import LockClient
 from dlm.client.session.session import Session
-from dlm.errors import LockTimeout, NotConnected, NotHeld, NotSupported
+from dlm.errors import LockTimeout, NotConnected, NotHeld
 from dlm.types.locks import Mode
 from dlm.types.recipe_names import GROUP, stored_for
 from vsync.ipc.reply import Signal
@@ -52,11 +52,10 @@ async def naming_disks(client: LockClient[Any], request: Flow[R]) -> R:
 async def confirm(session: Session, limit: Deadline) -> None:
     """Wait until all pins and pinned values that the node has shown are stored. Raises if some may be lost."""
     pause = pauses()
-    with suppress(NotSupported):  # a daemon of 0.6.0 stores nothing
-        while not (await session.answer(session.request("confirm_facts", {}), b"", limit, True))["confirmed"]:
-            if limit.over and (trouble := await session.disk_trouble()):
-                raise refusals.not_stored(b"", trouble)
-            await sleep(session, next(pause))
+    while not (await session.answer(session.request("confirm_facts", {}), b"", limit, True))["confirmed"]:
+        if limit.over and (trouble := await session.disk_trouble()):
+            raise refusals.not_stored(b"", trouble)
+        await sleep(session, next(pause))
 
 
 async def accept_loss(session: Session) -> bool:

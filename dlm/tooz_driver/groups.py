@@ -56,7 +56,9 @@ class Groups:
     def joining(self, group: bytes) -> Iterator[Held]:
         """Nobody deletes the group while the lock of this block is valid. Raises ``GroupNotCreated``."""
         with self._existing(group, Mode.PR) as guard:
-            run(pins.set_pin(guard, True, self._deadline(), only_asks=True))  # a driver of 0.6.0 sets no pin
+            run(
+                pins.set_pin(guard, True, self._deadline(), only_asks=True)
+            )  # an earlier release may have created it
             yield guard
 
     @contextmanager

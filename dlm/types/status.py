@@ -234,7 +234,7 @@ class HeldRow(TypedDict):
     pid: int
     program: str
     orphan: bool
-    fence: NotRequired[int]  #: 0 for an orphan, and for a hidden name. A node of 0.6.0 omits it
+    fence: int  #: 0 for an orphan, and for a hidden name
 
 
 class SpaceRow(TypedDict):

@@ -85,7 +85,7 @@ def check(url: str | None, as_json: bool, folder: str | None, max_wait: float | 
 def _examine(
     url: str | None, folder: str | None, max_wait: float | None, timeout: float
 ) -> tuple[str, list[Finding]]:
-    from vsync.cluster.setup.diagnosis import LocalHost, environment_faults
+    from vsync.cluster.setup.diagnosis import LocalHost
 
     host = LocalHost.find(url, folder)
     answer = probe(host.url, timeout=min(timeout, 1), patience=max(timeout - 1, 0))
@@ -96,7 +96,7 @@ def _examine(
         finding = finding or unreachable(answer.trouble, host.site(Site()))
         is_waiting = finding.code == "daemon_waiting"
         summary = finding.cause.partition("; ")[0] if is_waiting else "cannot get the daemon's status"
-        return summary, [finding, *environment_faults()]
+        return summary, [finding]
     site = host.site(Site.of(status))
     found = findings(status, site, host.beside_daemon(status, timeout))
     if is_primary(status):
@@ -105,7 +105,6 @@ def _examine(
     found += [with_remedy(each, site) for each in closed_direct_paths(status)]
     if (locks := lock_summary(status)) and locks.get("longest_blocked"):  # otherwise nothing is worth the import
         found += load_extension().check(host.url, status, site, max_wait, timeout)
-    found += environment_faults()
     return _summary(status, found), found
 
 

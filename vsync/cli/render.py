@@ -108,7 +108,7 @@ def _states(status: Status) -> None:
     if states["obstacle"]:
         say(f"States  unavailable at this node: {states['obstacle']}")
     elif states["count"]:
-        why = stores.why_disks_fall_short(status, store)
+        why = stores.why_not_durable(status, store)
         fate = f"can be lost in a crash {why}" if why else "survive a crash of all nodes"
         say(f"States  {states['count']} stored; they {fate}")
     if states["missing_blocks"]:
@@ -251,11 +251,10 @@ def replicas(found: Sequence[ReplicaRow] | None, names: Mapping[int, str]) -> No
         is_bound = row["state"] == "no answer" and row["behind"]
         behind = f"0..{row['behind']}" if is_bound else row["behind"]
         who = row["group"], names.get(row["node"], row["node"]), row["session"]
-        rows.append((*who, row["state"], row["version"], behind, ",".join(row["awaited"]) or None, row["snapshot"]))
-    headings = "REPLICA OF", "NODE", "SESSION", "STATE", "VERSION", "BEHIND", "WAITS FOR", "SNAPSHOT"
-    columns = len(headings) if any(row["snapshot"] for row in found) else -1
+        rows.append((*who, row["state"], row["version"], behind))
+    headings = "REPLICA OF", "NODE", "SESSION", "STATE", "VERSION", "BEHIND"
     say("")
-    show(headings[:columns], [row[:columns] for row in rows])
+    show(headings, rows)
 
 
 def view_line(view: ClusterView) -> str:

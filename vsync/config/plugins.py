@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from importlib import import_module
-from importlib.metadata import EntryPoint, distribution, distributions, entry_points
+from importlib.metadata import EntryPoint, distribution, entry_points
 from types import ModuleType
 
 from vsync.errors import ConfigError
@@ -17,31 +17,14 @@ from vsync.service import Service
 from vsync.types.views import ClusterConfig
 
 DISTRIBUTION = "vsync-dlm"
-#: Its name until 0.6.0. Installers take the two for unrelated, and write the files of one over those of the other.
-PREVIOUS_DISTRIBUTION = "vsync"
 ENTRY_POINT_GROUP = "vsync.services"
 
 
-def is_installed_under_both_names() -> bool:
-    """Return true if one directory has both distributions, so that they own the same files."""
-    directories = [str(each.locate_file("")) for each in distributions(name=DISTRIBUTION)]
-    return any(True for _ in distributions(name=PREVIOUS_DISTRIBUTION, path=directories))
-
-
 def current_entry_points(group: str) -> list[EntryPoint]:
-    """Return the entry points of a group, ordered by name.
-
-    If the previous distribution is still installed, its entry points may name stale modules. Each of them therefore
-    yields to any other entry point with its name.
-    """
+    """Return the entry points of a group, ordered by name."""
     # The same distribution can be found twice (an editable install beside a source directory).
     points = {(point.name, point.value): point for point in entry_points(group=group)}
-    names = [name for name, _ in points]
-    return [
-        point
-        for (name, _), point in sorted(points.items())
-        if names.count(name) == 1 or point.dist is None or point.dist.name != PREVIOUS_DISTRIBUTION
-    ]
+    return [points[key] for key in sorted(points)]
 
 
 def service_names() -> list[str]:

@@ -50,7 +50,7 @@ def parse(url: str) -> Url:
 def check_options(url: str) -> None:
     """Raise ``ConfigError`` for an option that a client would ignore, or ``NotConnected`` as ``parse`` does.
 
-    That includes ``space``. Release 0.6.0 ignores it, so obeying it would split a deploy over two lockspaces.
+    That includes ``space``. A program that relied on it would lock in another lockspace than it intends.
     """
     address = parse(url)
     # Only vsync:// has options. After a plain path they would name a socket for which a client waits in vain.

@@ -1,6 +1,6 @@
 """Replicated state. The nodes store each state's log (``vsync.services.states``), and a member is a cache of it.
 
-``member`` has no thread and no clock. It decides how a state begins, perhaps from a snapshot file of 0.6.0
+``member`` has no thread and no clock. It decides how a state begins, perhaps from a snapshot file
 (``importing``), and reads the checkpoint and the log. Its parts share a ``link`` to the node: ``applier`` applies
 the writes and compares their outcomes, ``own_calls`` has the member's own calls, and ``upload`` sends a checkpoint.
 

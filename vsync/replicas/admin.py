@@ -15,11 +15,11 @@ from vsync.client.client import Client, Embedded, connect
 from vsync.errors import RequestFailed, SnapshotError
 from vsync.helpers.timeouts import countdown, seconds_to_wait
 from vsync.replicas.importing import Imported, exported, read
-from vsync.replicas.link import FIRST_PAUSE_S, FORMER_DAEMON, LONGEST_PAUSE_S, NOWHERE, Answer, Place
+from vsync.replicas.link import FIRST_PAUSE_S, LONGEST_PAUSE_S, NOWHERE, Answer, Place
 from vsync.replicas.upload import Contents, pieces_of
 from vsync.types.status.replicas import StateRow
 
-_DELAYS = ("wait", "again", "backpressure", "unknown_service", "busy")
+_DELAYS = ("wait", "again", "backpressure", "busy")
 
 
 def delete_state(
@@ -65,7 +65,7 @@ def ask(client: Client, verb: str, args: Answer, timeout: float | None, delays: 
         except RequestFailed as error:
             if error.code not in delays:
                 raise
-            why = FORMER_DAEMON if error.code == "unknown_service" else error.message
+            why = error.message
         except TimeoutError:
             why = "its node is partitioned, or most disks are slow; see vsync check"
         if rest() == 0:

@@ -27,7 +27,7 @@ class AsyncReplicatedDict(BaseDict):
             coroutine function.
         permissions: The permissions of a new dictionary. See :class:`~vsync.Replica`.
         reconnect: Whether to reconnect after losing the connection to the daemon. See :class:`~vsync.Replica`.
-        snapshot: The snapshot file or directory of release 0.6.0 to import. See :class:`~vsync.Replica`.
+        snapshot: The snapshot file or directory that ``resume()`` imports. See :class:`~vsync.Replica`.
     """
 
     def __init__(

@@ -123,7 +123,7 @@ class ReplicatedDict(BaseDict):
             :data:`~vsync.MISSING` represents an absent key.
         permissions: The permissions of a new dictionary. See :class:`~vsync.Replica`.
         reconnect: Whether to reconnect after losing the connection to the daemon. See :class:`~vsync.Replica`.
-        snapshot: The snapshot file or directory of release 0.6.0 to import. See :class:`~vsync.Replica`.
+        snapshot: The snapshot file or directory that ``resume()`` imports. See :class:`~vsync.Replica`.
 
     Example::
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple
@@ -20,16 +20,14 @@ from vsync.types.views import MEMBER_DATA, is_member_data
 
 FIRST_PAUSE_S, LONGEST_PAUSE_S = 0.004, 0.25  #: before a request is repeated
 NOTICES_KEPT = 100
-FILES_NAMED = 64  #: so that the data of a member stays within its limit
 CONTENDED = ("busy", "overtaken")  #: refusals of an upload because of another one, which are no failures
-FORMER_DAEMON = "its daemon runs release 0.6.0, which stores no states; upgrade all nodes"
 
 Place = tuple[int, int, int]
 NOWHERE: Place = (0, 0, 0)
 #: How new a snapshot file is: its cluster, epoch and length, and whether it is an export.
 Rank = tuple[str, Place, int, bool]
 Answer = Mapping[str, Any]
-_DATA = (COUNT, either(None, (str, (COUNT, COUNT, COUNT), COUNT, bool)), [COUNT], ...)
+_DATA = (COUNT, either(None, (str, (COUNT, COUNT, COUNT), COUNT, bool)), ...)
 
 
 class Machine(NamedTuple):
@@ -51,12 +49,11 @@ class Peer(NamedTuple):
     process: Process
     version: int
     rank: Rank | None  #: of the file that it could import
-    files: Sequence[int] = ()  #: the ids of its snapshot files
 
 
-def member_data(version: int, rank: Rank | None, files: Sequence[int] = ()) -> bytes:
+def member_data(version: int, rank: Rank | None) -> bytes:
     """Return the data with which a member joins the group."""
-    return MEMBER_DATA + bytes(msgpack.packb((version, rank, files[:FILES_NAMED])))
+    return MEMBER_DATA + bytes(msgpack.packb((version, rank, ())))  # the library of 0.7.0 demands a third field
 
 
 def describe(processes: Iterable[Process]) -> str:
@@ -155,8 +152,8 @@ class Asker:
             raise error
         if error.code in ("again", "gone", "not_member"):
             link.on_again()
-        elif error.code in ("wait", "backpressure", "unknown_service"):
-            link.obstacle = FORMER_DAEMON if error.code == "unknown_service" else error.message
+        elif error.code in ("wait", "backpressure"):
+            link.obstacle = error.message
         elif on_refusal is None or error.code == "denied":
             raise error
         else:
@@ -166,6 +163,6 @@ class Asker:
 
 def _peer(process: Process, data: bytes) -> Peer:
     try:
-        return Peer(process, *unpacked(data[len(MEMBER_DATA) :], _DATA)[:3])
+        return Peer(process, *unpacked(data[len(MEMBER_DATA) :], _DATA)[:2])
     except (ValueError, TypeError):
         return Peer(process, 0, None)

@@ -103,8 +103,9 @@ class Replica(BaseReplica):
             ``0o660``. If the state exists with other ones, the replica is refused.
         reconnect: If false, the replica stops when it loses its connection.
         version: The highest version of writes that ``apply`` understands.
-        snapshot: The file or directory that this member had under release 0.6.0. If the nodes do not have the state
-            yet, and the file is proven to be the newest, it is imported. It is never changed.
+        snapshot: A snapshot file of an earlier release or an export, or a directory with snapshot files. If the
+            nodes do not have the state yet, calls raise ``StateLost`` until :meth:`resume` has imported the newest
+            file of all members. The files are never changed.
 
     Raises:
         SnapshotError: The ``snapshot`` file cannot be read, or belongs to another state.

@@ -29,7 +29,7 @@ class Stamp(NamedTuple):
 
     view: RingId
     position: int
-    #: False if programs were told of changes that no disk had: beside a node of 0.6.0, or after a backup was made.
+    #: False if programs were told of changes that no disk had: beside a node without stores, or after a backup.
     is_binding: bool = True
 
     @classmethod
@@ -38,7 +38,7 @@ class Stamp(NamedTuple):
         return None if fields is None else cls(RingId(*fields[0]), *fields[1:])
 
 
-EMPTY = Stamp(NO_RING, 0)  #: Of a node that has only run 0.6.0, which has confirmed nothing.
+EMPTY = Stamp(NO_RING, 0)  #: Of a state directory from before the stores, which has confirmed nothing.
 
 
 @dataclass(slots=True)
@@ -80,7 +80,7 @@ class Choice(NamedTuple):
 
 
 def announcements(view: View, key: int) -> dict[int, Announcement]:
-    """Return what the members have announced. Nodes of 0.6.0 are missing."""
+    """Return what the members have announced. One without a valid announcement is missing."""
     found = {}
     for node, entry in sorted(view.entries.items()):
         try:
@@ -94,7 +94,7 @@ def announcements(view: View, key: int) -> dict[int, Announcement]:
 
 
 def all_store(view: View, key: int) -> bool:
-    """False beside a node of 0.6.0. It reports nothing, and would not wait for the state of a chosen copy."""
+    """False if a member has no valid announcement. Nothing can be chosen or confirmed then."""
     return len(announcements(view, key)) == len(view.entries)
 
 

@@ -49,16 +49,15 @@ from vsync.types.status.problem import Problem
 from vsync.types.timing import Timing
 
 __all__ = [
-    "FILE_IDS", "INDEX_BITS", "MAX_MESSAGE", "MAX_PAYLOAD", "NO_RING", "POLICIES", "REPLICA_DATA", "ClusterConfig",
+    "INDEX_BITS", "MAX_MESSAGE", "MAX_PAYLOAD", "NO_RING", "POLICIES", "REPLICA_DATA", "ClusterConfig",
     "Entry", "Member", "Peer", "QuorumConfig", "QuorumResult", "RingId", "Timing", "View", "VoterSet", "VoterSets",
     "position",
 ]  # fmt: skip
 
 MAX_MESSAGE = 1 << 20  #: bytes; the largest message of a program
 MAX_PAYLOAD = MAX_MESSAGE + (1 << 14)  #: the largest that ``submit`` accepts: with what a service adds to it
-REPLICA_DATA = b"vsync replica 1"  #: the data of a group's member that is a replica of 0.6.0
+REPLICA_DATA = b"vsync replica 1"  #: the data of a replica whose library is too old, and is refused
 MEMBER_DATA = b"vsync replica 2"  #: how the data of a member of a stored state begins
-FILE_IDS = range(1 << 50, 1 << 51)  #: the random numbers that identify the snapshot files of replicas
 INDEX_BITS = 16  #: so a packet holds at most 65,536 messages
 
 

@@ -1,8 +1,7 @@
 """The frames of the stores, STATE and REPORT. They go past the ring's engine.
 
 STATE carries reads and transfers of replicated states (``vsync.services.states``). It counts only in the view that
-it names, and no view with a node of 0.6.0 has one. Nobody repeats a lost frame; the node that waits for it asks
-again.
+it names. Nobody repeats a lost frame; the node that waits for it asks again.
 """
 
 from __future__ import annotations
@@ -71,7 +70,7 @@ def decode_state_frame(frame: bytes) -> tuple[tuple[int, int], StateFrame]:
 # -- report frame ----------------------------------------------------------------------------------------------
 # REPORT: how far a member has stored the rows of a service (``vsync.store``).
 #
-# It is sent only in a view whose members have all announced that store, so no node of 0.6.0 gets one.
+# It is sent only in a view whose members have all announced that store.
 
 MAX_PROBLEM = 100  #: characters
 

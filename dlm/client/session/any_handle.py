@@ -155,8 +155,7 @@ class AnyHandle(ABC):
         Raises:
             ~dlm.LockLost: The limit has already expired, or a lock is otherwise lost or suspended.
             ~dlm.NotHeld: A lock has been released.
-            ~dlm.InvalidRequest: The handle has no ``max_hold``, or a node of release 0.6.0 has had its lock (code
-                ``not_supported``).
+            ~dlm.InvalidRequest: The handle has no ``max_hold``.
             ~dlm.ForkedProcess: The handle belongs to the parent process.
         """
         self.check()

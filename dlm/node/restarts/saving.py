@@ -76,7 +76,7 @@ class Saving:
             for message in _operations(each.payload) if each.ring == table.ring else ():
                 table.apply(each.origin, message)
         sum(table.removing_anchors([]))
-        sum(table.dismissing_parties([]))  # a node of 0.6.0 may read the file, and no request outlives it anyway
+        sum(table.dismissing_parties([]))  # the format has neither, and no request outlives the stop
         return table_pieces(table, replica.keep.empty_wait(replica.now), has_goodbye)
 
 

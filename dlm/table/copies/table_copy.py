@@ -127,17 +127,12 @@ class Replica:
         """True if this node has the whole table, and is not behind the other members."""
         return self.complete and self.catch_up_receiver is None
 
-    @property
-    def upgraded_view(self) -> View | None:
-        """The newest view, if it is primary and ``all_upgraded``. The table may not have reached it yet."""
-        return self.store.view
-
     def is_stored(self, position: int) -> bool:
-        """True if a reply need not wait for the disks to have this position. Beside 0.6.0 none does.
+        """True if a reply need not wait for the disks to have this position.
 
         The result counts only while the node ``may_reply``.
         """
-        return position <= self.table.facts.confirmed or self.store.view is None
+        return position <= self.table.facts.confirmed
 
     def set_installing(self, installing: bool) -> None:
         """Say whether an event that can end locks waits to be applied."""

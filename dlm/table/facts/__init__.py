@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from dlm.table.lockspaces import Space
 
 #: The empty name in ``default``, which no client can lock. While it is pinned, confirmed facts may be missing, and
-#: its value says why. As a pin it is part of every kind of copy of the table, also at a node of 0.6.0.
+#: its value says why. As a pin it is part of every kind of copy of the table.
 DOUBT = b"\0"
 MAX_NOTED = 10_000  #: changes that are noted one by one while the disks hang
 

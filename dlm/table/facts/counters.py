@@ -1,8 +1,8 @@
 """COUNT: add to a counter, or read it, in one ordered message and without a lock.
 
-A counter is a decimal number in a pinned value block. Programs may also change it under an EX lock, as the library
-of 0.6.0 does. So COUNT handles only the plain case, and leaves every other one to that lock, which gives the right
-error or waits in the right way.
+A counter is a decimal number in a pinned value block. Programs may also change it under an EX lock. So COUNT
+handles only the plain case, and leaves every other one to that lock, which gives the right error or waits in the
+right way.
 """
 
 from __future__ import annotations

@@ -7,12 +7,12 @@ The ring can order a message although a member has already crashed, and the part
 the last party is refused first. Its node *confirms* the arrival when all members have the request, or in a view
 without the crashed one.
 
-The recipe of 0.6.0 uses the same name and value block, but counts its parties in other names. If a barrier had
-parties of both kinds, each kind would wait for the other forever. So the table counts no party while the name has
-another lock: it refuses new parties and *dismisses* those that wait, and their libraries then use that recipe.
+The table counts no party while the name has an ordinary lock: it refuses new parties and *dismisses* those that
+wait, and their libraries repeat the request. The library of 0.7.0 then takes such locks itself, and counts its
+parties in other names. If the table counted some of them, each kind would wait for the other forever.
 
-Only a waiting party has the flag PARTY. A party with a seat then has an ordinary lock, which keeps the generation
-and which a node of 0.6.0 may see. Any other party's lock ends with its grant, so it needs no release.
+Only a waiting party has the flag PARTY. A party with a seat then has a lock that keeps the generation. Any other
+party's lock ends with its grant, so it needs no release.
 """
 
 from __future__ import annotations
@@ -82,7 +82,7 @@ def waiting_parties(resource: Resource) -> list[Lock]:
 
 
 def dismiss(resource: Resource, out: LockEffects) -> None:
-    """Send the waiting parties to the recipe of 0.6.0."""
+    """Refuse the waiting parties."""
     if parties := waiting_parties(resource):
         for lock in parties:
             resource.refuse(lock, FORMER_RECIPE, out)

@@ -2,7 +2,7 @@
 
 Permit ``i`` is an ordinary exclusive lock on ``NAME/permits/i``. So numbers, fencing tokens, keeping and hold
 limits need no rules here, and the limit holds beside programs that request those names directly. Requests wait in
-the queue of the *gate* ``NAME/permits``. docs/design/semaphores.md has the rules N1 to N8.
+the queue of the *gate* ``NAME/permits``. docs/design/semaphores.md has the rules N1 to N7.
 
 While a permit is taken, the gate has an *anchor*: an NL lock that belongs to no node. It keeps the gate shared
 and its value block alive, and has a bit for each permit that is known to be taken.
@@ -39,7 +39,7 @@ ANCHOR = NOBODY, ANCHOR_SESSION, 0
 
 
 def on_request(table: TableState, sender: Membership, body: tuple[Any, ...], out: Effects) -> None:
-    """PERMIT. It is void in another view than it names, because that may have members that do not know it (N5)."""
+    """PERMIT. It is void in another view than it names (N5)."""
     key, session, h, is_try, pid, program, owner, *view, caller = bodies.Permit(*body)
     lock = Lock((sender.node, session, h), EX, PERMIT | NOQUEUE * is_try, caller, pid, program, table.now, 0, owner)
     refusal = table.spaces.refuses(key) if tuple(view) == table.ring else FORMER_RECIPE
@@ -185,11 +185,11 @@ def _anchored_gates(table: TableState) -> Iterator[Resource]:
             yield entry.resource
 
 
-# -- release 0.6.0
+# -- a saved table
 
 
 def remove_all(table: TableState, out: Effects) -> Iterator[int]:
-    """A job: leave nothing in the table that 0.6.0 does not know. The holders keep their permits (N6)."""
+    """A job: remove the anchors and the waiters, which a saved table cannot have. The holders stay (N6)."""
     for gate in _anchored_gates(table):
         for lock in [lock for lock in gate.waiting if lock.flags & PERMIT]:
             gate.refuse(lock, FORMER_RECIPE, out)

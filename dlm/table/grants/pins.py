@@ -3,8 +3,8 @@
 It keeps the name shared and its value block alive, and makes that block a fact (``dlm.table.facts``). To the rest
 of the table a pin is an ordinary lock.
 
-The lock's ``owner`` field has the pin's *account*: its purpose and its user in one number, which a node of 0.6.0
-passes on unchanged. The index of waits thus counts the pins of each account.
+The lock's ``owner`` field has the pin's *account*: its purpose and its user in one number. The index of waits
+thus counts the pins of each account.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ _OTHERS_RW = 0o006
 class Purpose(IntEnum):
     """What a pin is for. Each purpose has a quota of its own."""
 
-    FORMER = 0  #: A node of 0.6.0 has made it. Its user 0 stands for all operators.
+    FORMER = 0  #: It was stored before pins had accounts. Its user 0 stands for all operators.
     JOB = 1
     COUNTER = 2
     GROUP = 3  #: Of tooz. It has no owner, because services of several users join one group.

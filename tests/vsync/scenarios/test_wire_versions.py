@@ -122,6 +122,7 @@ def test_nodes_of_the_last_release_do_not_bring_a_refused_node_into_the_ring(siz
 def test_a_refused_node_is_welcome_after_its_upgrade():
     cores = {1: Core, 2: Core, 3: Core}
     with cluster_of(cores) as cluster:
+        cluster.settle()
         for core, members in ((Unnamed, [1, 2]), (FormerCore, [1, 2, 3])):
             cores[3] = core
             cluster.crash(3)
@@ -142,7 +143,7 @@ def test_the_design_page_lists_the_keys_of_the_commit_token():
 def test_every_key_that_the_last_release_reads_is_still_sent():
     """A member of that release switches a feature off, or refuses this node, if its key is missing."""
     sent = KeepStage().cluster[1].view.entries[1].announcements.keys()
-    only_when_needed = {0x301, 0x901, 0x203, 0x803}
+    only_when_needed = {0x301, 0x901, 0x203, 0x803, 0x100, 0xB03}
     assert FormerCore.commit_keys - only_when_needed - sent == set()
 
 

@@ -4,7 +4,7 @@ It has no cluster key, no votes and no invitations. A restored cluster gets a ne
 old cluster cannot talk to it. The file is text, so that password managers and editors do not damage it.
 
 Format 2 appends the rows of the stores (``vsync.store``) to format 1. They do not fit into a frame, so the daemon
-supplies format 1, which the command of 0.6.0 needs anyway, and the command fetches the rows separately.
+supplies format 1, and the command fetches the rows separately.
 """
 
 from __future__ import annotations

@@ -68,7 +68,7 @@ class KeyStore:
 
     @property
     def version(self) -> int:
-        """The oldest format that can hold it. Release 0.4.0 reads versions 1 and 2."""
+        """The oldest format that can hold it."""
         return 1 if self.autopilot is None else 3 if self.autopilot.voters else 2
 
     @cached_property

@@ -31,7 +31,15 @@ SHAPES: dict[str, tuple[Any, Any]] = {
     "enter_without_vote": _ENTER,
     "state": (
         {},
-        {"view": str, "digest": bytes, "has_state": bool, "has_disk": bool, "keys": [str], "key_list": str},
+        {
+            "view": str,
+            "digest": bytes,
+            "has_state": bool,
+            "has_copies": bool,
+            "has_disk": bool,
+            "keys": [str],
+            "key_list": str,
+        },
     ),
     "standing": ({}, {"cluster": bytes, "node": COUNT, "primary": bool, "present": [COUNT], "node_list": bytes}),
     "leave": ({"node": COUNT, "added": COUNT}, {}),
@@ -40,8 +48,6 @@ SHAPES: dict[str, tuple[Any, Any]] = {
     "fetch": ({"digest": bytes, "node": COUNT}, {}),
 }
 SEEKER_VERBS = ("hello", "enter", "enter_without_vote")  #: their callers know the join secret
-#: They return a key store, so ``reads`` has the caller's newest version. Release 0.6.0 checks that.
-STORE_VERBS = ("join", "enter", "enter_without_vote", "get")
 
 
 class Request(NamedTuple):

@@ -10,7 +10,6 @@ from contextlib import contextmanager
 from functools import cache
 from typing import Any
 
-from vsync.cluster.keystore import contents
 from vsync.cluster.keystore.ports import join_address
 from vsync.cluster.management import messages
 from vsync.cluster.management.certificates import SEEKER_NAME, caller_context, pin_shown
@@ -48,8 +47,6 @@ def call(
         secret = secrets.get(pin_shown(connection.getpeercert(binary_form=True) or b""))
         if secret is None:
             raise RequestFailed("foreign", f"{join_address(address)} has a different cluster key")
-        if verb in messages.STORE_VERBS:
-            args = {"reads": contents.VERSION, **args}
         messages.send(connection, messages.Request(verb, secret, args).encode(), deadline)
         return messages.decode_reply(verb, messages.receive(connection, messages.MAX_REPLY, deadline))
 

@@ -7,24 +7,20 @@ import errno
 import ipaddress
 import json
 import os
-import shlex
 import socket
 import struct
 import subprocess
-import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from dataclasses import dataclass, replace
-from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, TypeVar
 
 import vsync
 from vsync.cluster.setup.place import Place
 from vsync.config.file import DEFAULT_SOCKET
-from vsync.config.plugins import DISTRIBUTION, PREVIOUS_DISTRIBUTION, is_installed_under_both_names
 from vsync.errors import ConfigError, VsyncError
 from vsync.helpers.url import parse
 from vsync.ipc.portability import has_systemd
@@ -119,20 +115,6 @@ class LocalHost:
         except (VsyncError, OSError):  # this user may not read the files
             return []
         return [found] if found else []
-
-
-def environment_faults() -> list[Finding]:
-    """Return what is wrong with the Python environment of this command. It needs no daemon."""
-    if not is_installed_under_both_names():
-        return []
-    cause = (
-        f"the distributions {PREVIOUS_DISTRIBUTION} and {DISTRIBUTION} are both installed in {sys.prefix}; "
-        "they own the same files, so uninstalling only one of them breaks the other"
-    )
-    with_pip = sys.executable, "-P", "-m", "pip", "uninstall", "-y"
-    with_uv = "uv", "pip", "uninstall", "--python", sys.executable  # its environments have no pip
-    command = shlex.join([*(with_pip if find_spec("pip") else with_uv), PREVIOUS_DISTRIBUTION, DISTRIBUTION])
-    return [with_remedy(warning("versions", "installed_twice", cause, command=command), Site())]
 
 
 def _unit_file_state() -> str:

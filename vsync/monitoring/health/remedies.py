@@ -87,10 +87,6 @@ _BY_HAND = {
     "no_quorum_lossy": ("wait", _REPAIR_PATH),
     "no_state_dir": ("look", "give each of {nodes} its own state_dir, and restart them one at a time"),
     "no_view": ("wait", "wait a moment; if this persists, read the log ({log})"),
-    "replica_awaited": (
-        "look",
-        "bring back {nodes}; or call resume() in a program, which may take 5 min and lose writes",
-    ),
     "replica_lags": ("look", "look for a slow or blocked callback in that program, or restart it"),
     "replica_silent": ("look", "check whether that process is stopped or its event loop is blocked"),
     "replicas_lost": ("look", _SETTLE_STATE),
@@ -298,15 +294,6 @@ def _make_room(found: Diagnosis, site: Site) -> list[Step]:
 def _finish_upgrade(found: Diagnosis, site: Site) -> list[Step]:
     prepare = Step("look", "follow the rolling upgrade in docs/operating.md, one node at a time")
     return [prepare, site.daemon("stop", found.node), site.daemon("start", found.node)]
-
-
-@_remedy_of("installed_twice")
-def _install_again(found: Diagnosis, site: Site) -> list[Step]:
-    """An installer does not restore the deleted files of a distribution that it still lists, so both must go."""
-    return [
-        Step("run", "uninstall both", command=found.details.get("command") or ""),
-        Step("upgrade", "install this release again from its clone, its wheel or its git URL"),
-    ]
 
 
 @_remedy_of("service_disabled")

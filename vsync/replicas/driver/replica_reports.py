@@ -17,7 +17,7 @@ from vsync.ipc.channel import Channel
 from vsync.replicas.member import Member
 from vsync.types.status.replicas import ReplicaRow
 
-_SHAPE = (str, int, str, COUNT, COUNT, [str], str, ...)
+_SHAPE = (str, int, str, COUNT, COUNT, ...)
 
 
 class _Report(NamedTuple):
@@ -26,8 +26,6 @@ class _Report(NamedTuple):
     generation: str
     begun: int  #: entries, including one whose callback has not returned
     applied: int
-    awaited: Sequence[str] = ()  #: only from members of 0.6.0
-    snapshot: str = ""  #: likewise
 
 
 def answer_surveys(group: Membership, member: Member) -> None:
@@ -36,7 +34,7 @@ def answer_surveys(group: Membership, member: Member) -> None:
     def report() -> bytes:
         lengths = member.feed.index, member.applier.index
         fields = _Report(member.state, member.applier.own_version, member.generation, *lengths)
-        return bytes(msgpack.packb(fields))
+        return bytes(msgpack.packb((*fields, (), "")))  # the commands of 0.7.0 demand two more fields
 
     group._reporter = report
     group._report()
@@ -79,6 +77,5 @@ def _row(member: Mapping[str, Any], report: _Report | None, newest: int | None) 
         row["behind"] = None if newest is None else max(newest - report.applied, 0)
         if member["answered"]:
             row["state"], row["generation"] = report.state, report.generation
-            row["applied"], row["awaited"] = report.applied, list(report.awaited)
-            row["snapshot"] = report.snapshot or None
+            row["applied"] = report.applied
     return row

@@ -56,7 +56,7 @@ class Options(NamedTuple):
     ) -> Options:
         """Read the snapshot files, if there are any. Raises what ``Replica`` does."""
         source = None if path is None else Source(path, name, version)
-        data = member_data(version, None) if source is None else member_data(version, source.rank(), source.ids)
+        data = member_data(version, None if source is None else source.rank())
         return cls(machine, permissions, reconnect, version, source, data)
 
 

@@ -26,7 +26,6 @@ class Backlog:
         self.due: int | None = None  #: when ``fire`` has something to do
         self.queues: dict[str, list[tuple[Job, int]]] = {}  #: jobs with their bytes; no queue is empty
         self.bytes = 0
-        self.closed = False  #: the node has left, so new jobs are dropped
         self._begun: dict[str, Iterator[int]] = {}  #: the first job of a queue, if it was interrupted
         self._soon: OrderedDict[str, None] = OrderedDict()
         self._later: OrderedDict[str, None] = OrderedDict()
@@ -35,8 +34,6 @@ class Backlog:
 
     def add(self, group: str, job: Job, now: int, size: int = 0) -> None:
         """Run a job now, as far as the portion goes. It keeps ``size`` bytes until it is done."""
-        if self.closed:
-            return
         if now != self._now:
             self._now, self._credit = now, self.portion
         if not self.queues and self._credit > 0 and self._run(group, job(group)):
@@ -52,8 +49,6 @@ class Backlog:
 
     def sweep(self, groups: Iterable[str], job: Job, now: int) -> None:
         """Run one job for each of many groups."""
-        if self.closed:
-            return
         entry, queues, later = (job, 0), self.queues, self._later
         for group in groups:
             if group in queues:

@@ -8,7 +8,7 @@ wait for a large state. The nodes do not look into writes or checkpoints.
 * ``log`` runs it in a view, stores it, and says what is confirmed. ``transfer`` brings a node up to date, and
   ``reads`` finds the newest confirmed position without the ring.
 * ``service`` takes the requests of programs, ``quotas`` refuses those that do not fit, and ``former_states``
-  watches the libraries of 0.6.0, whose states are in their programs.
+  marks the names whose states are still in the snapshot files of an earlier release.
 
 Invariant: nothing that a program is told depends on a change that is not confirmed.
 """

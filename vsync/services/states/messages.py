@@ -11,7 +11,7 @@ import msgpack
 
 from vsync.helpers.shapes import COUNT, PAIR, fits
 
-#: No installed service may have this tag. Nodes of 0.6.0 never get these messages.
+#: No installed service may have this tag.
 TAG = 0
 WRITE, VERDICT, CLAIM, PIECE, SEAL, BEGIN, RESUME, DISCARD, DELETE, ACCEPT, MARKS = range(11)
 

@@ -474,7 +474,7 @@ class Status(HostStatus):
     history: list[PastView]
     ring: RingStatus
     services: Services
-    stores: NotRequired[dict[str, StoreStatus]]  #: By name. A daemon of 0.6.0 has none.
+    stores: NotRequired[dict[str, StoreStatus]]  #: By name.
     bad_messages: int
     more_groups: NotRequired[bool]
 
@@ -530,6 +530,6 @@ class StoreStatus(TypedDict):
     problem: str  #: Why that write has failed, or else why the disk should get no more data.
     waited_us: int  #: The age of the oldest change that no quorum has stored, or 0.
     lagging: list[int]  #: The members that have not stored it.
-    former_release: list[int]  #: Nodes that ran 0.6.0 when last seen. Nothing is guaranteed while there are any.
+    former_release: list[int]  #: Always empty. The commands of 0.7.0 read it.
     without_disks: list[int]  #: The members without a state directory, if they have half of the votes or more.
     waits_for_copies: bool  #: The state is lost, and the members have too few copies to continue.

@@ -18,8 +18,8 @@ class ReplicaRow(TypedDict):
     generation: str | None
     applied: int | None
     behind: int | None  #: compared with the newest copy that has reported; an upper bound if there is no answer
-    awaited: list[str]  #: the names of absent nodes that may have the state
-    snapshot: str | None  #: what became of its snapshot file at its start, such as "continued" or "outdated"
+    awaited: list[str]  #: always empty; scripts may read it
+    snapshot: str | None  #: always ``None``; likewise
 
 
 #: Why confirmed writes may be missing, for people.
@@ -27,8 +27,8 @@ LOSSES = {
     "disks_lost": "too many nodes have lost their disks",
     "overridden": "an operator has let a minority of the nodes continue",
     "not_binding": "the cluster was restored from a backup, which has no states",
-    "used": "the library of 0.6.0 has had a state of this name that has not been imported",
-    "too_many_used": "the library of 0.6.0 has used more names than the nodes can remember",
+    "used": "an earlier release had a state of this name in snapshot files, and it has not been imported",
+    "too_many_used": "an earlier release had more states in snapshot files than the nodes can remember",
 }
 
 
@@ -36,7 +36,7 @@ class StateRow(TypedDict):
     """One name in a listing. Sizes are bytes."""
 
     name: str
-    exists: bool  #: False while its first checkpoint is uploaded, or if only 0.6.0 has used the name.
+    exists: bool  #: False while its first checkpoint is uploaded, or if it is only in snapshot files.
     lost: str  #: A key of ``LOSSES``, or empty.
     owner: int | None
     group: int | None

@@ -30,6 +30,7 @@ class FormerCore(Core):
     def __init__(self, *args: Any) -> None:
         super().__init__(*args)
         self.engine.info = replace(self.engine.info, wire_min=self.wire_min, wire_max=self.wire_max)
+        self.engine.least_release = b""  # it refuses no member by the commit token
         for service in self.services:
             service.asides = partial(self._known_asides, service.asides)  # type: ignore[method-assign]
 
