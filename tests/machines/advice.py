@@ -13,7 +13,7 @@ from tests.machines.rig import are_together, at_once, eventually
 from vsync.monitoring import health
 from vsync.monitoring.health.finding import ANY_MEMBER
 
-PATIENCE_S = 60
+PATIENCE_S = 120  #: with calm timers, a cluster that has lost its locks grants none for 36 s
 #: Findings about the last minutes, which no remedy ends. A busy machine causes them, too.
 PAST = frozenset({"paused", "disk_slow", "dropped_out", "locks_lost", "ring_unstable"})
 #: Steps that change nothing.

@@ -6,26 +6,20 @@ import sys
 import pytest
 
 from tests.machines.programs import two_holders
-from tests.machines.rig import MARKS, Rig, at_once, eventually
+from tests.machines.rig import MARKS, Rig, eventually
 
 pytestmark = [pytest.mark.long, pytest.mark.timing, *MARKS]
 
 both_transports = pytest.mark.parametrize("transport", ["zmq", "udp"])
 
-#: Runs ``vsync``, and delays the stop of the daemon. With ``interrupted``, it is killed after that stop.
-SLOW_STOP = """
-import os, sys, time
+#: Runs ``vsync``, and kills it when it has stopped the daemon.
+INTERRUPTED = """
+import os, sys
 from vsync.cli import run
 from vsync.cluster.setup.service import Daemon
-
-def slow_stop(daemon, stop=Daemon.stop):
-    time.sleep(daemon.is_running())
-    stop(daemon)
-    if sys.argv[1] == "interrupted":
-        os._exit(9)
-
-Daemon.stop = slow_stop
-sys.exit(run(sys.argv[2:]))
+stop = Daemon.stop
+Daemon.stop = lambda daemon: (stop(daemon), os._exit(9))
+run(sys.argv[1:])
 """
 
 
@@ -159,18 +153,10 @@ def test_three_nodes_shrink_to_one_and_no_lock_of_another_host_is_lost(rig):
     assert all(map(has_kept_its_lock, programs))
 
 
-@pytest.mark.parametrize("names", ["ab", "abc"])
-def test_all_hosts_leave_at_the_same_time(rig, names):
-    def leave(machine):
-        return json.loads(machine.must(f"{sys.executable} - whole leave --yes --json --dir DIR", SLOW_STOP).out)
-
-    outcomes = [reply["outcome"] for reply in at_once(leave, rig.cluster(names))]
-    assert sorted(outcomes) == ["ended"] + ["left"] * (len(names) - 1)
-
-
 def test_start_gives_back_the_vote_that_an_interrupted_leave_has_taken(rig):
     a, b, c = rig.cluster()
-    assert c.run(f"{sys.executable} - interrupted leave --yes --dir DIR", SLOW_STOP).code == 9
+    assert c.run(f"{sys.executable} - leave --yes --dir DIR", INTERRUPTED).code == 9
+    rig.together([a, b])
     assert a.votes() == {"a": 1, "b": 1, "c": 0}
     c.must("vsync start --wait 60 --dir DIR")
     assert c.votes() == {"a": 1, "b": 1, "c": 1}

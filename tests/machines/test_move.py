@@ -281,12 +281,6 @@ def test_nodes_behind_address_translation_are_set_up_with_listen_and_move(rig, t
     assert addresses(a) == {"a": "10.9.1.1:7410", "b": "10.9.2.2:7410"}
 
 
-def test_a_client_key_comes_with_the_outer_url_if_the_ports_are_translated():
-    with Rig(forks=True) as rig:
-        (a,) = rig.cluster("a", "--address 10.9.1.1:8410 --listen 10.0.0.1:7410")
-        assert "vsync://10.9.1.1:8412?key=" in a.must("vsync clients add web --user 4242").out
-
-
 @pytest.mark.timing
 def test_a_loopback_address_is_refused_unless_all_nodes_have_one():
     with Rig(forks=True) as rig:

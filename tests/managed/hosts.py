@@ -19,8 +19,14 @@ from tests.views import is_at_rest
 from tests.waiting import until
 from vsync.client.client import connect
 from vsync.testing.local_cluster import KEEP_LEASES
+from vsync.types.presets import CALM
 
 VSYNC = [sys.executable, "-P", "-m", "vsync"]
+
+
+def timer_options():
+    """Return the options with which ``vsync up`` founds a cluster that has the timers for the current test."""
+    return ("--timers", CALM.name) if timers_ms() else ()
 
 
 def set_timers(url):

@@ -7,7 +7,7 @@ import shutil
 import signal
 from concurrent.futures import ThreadPoolExecutor
 
-from tests.managed.hosts import Hosts
+from tests.managed.hosts import Hosts, timer_options
 from tests.waiting import until
 from vsync.cluster.keystore.folder import Folder
 from vsync.cluster.seeds.disk import Disk
@@ -18,6 +18,7 @@ class SeededHosts(Hosts):
 
     def __init__(self):
         super().__init__()
+        self.timer_options = timer_options()  #: ``up`` adds them to each command
         self.new_secret()
 
     def __exit__(self, kind, error, traceback):
@@ -31,7 +32,7 @@ class SeededHosts(Hosts):
 
     def up(self, name, *words, seeds="abc", expect=3, wait="0"):
         """Return the exit code and the JSON output. ``seeds`` are the names of hosts."""
-        options = ("--seeds", ",".join(map(self.address, seeds)), "--wait", wait, "--json")
+        options = ("--seeds", ",".join(map(self.address, seeds)), "--wait", wait, "--json", *self.timer_options)
         done = self.attempt(name, "up", *options, *(("--expect", str(expect)) if expect else ()), *words)
         assert done.returncode in (0, 3), done.stderr
         return done.returncode, json.loads(done.stdout)

@@ -50,7 +50,6 @@ def restore(hosts, name):
     return json.loads(hosts(name, "restore", "saved", "--yes", "--json"))
 
 
-@pytest.mark.timing
 def test_old_client_keys_work_after_all_disks_are_lost_and_no_lock_has_two_holders(hosts):
     hosts.three()
     hosts("a", "config", "set", "timing.keep_ms=15s")
@@ -78,8 +77,7 @@ def test_old_client_keys_work_after_all_disks_are_lost_and_no_lock_has_two_holde
     assert settings(hosts, "c") == old_settings
 
 
-@pytest.mark.timing
-@pytest.mark.parametrize(("lease_s", "keep_s"), [(2, 600), (60, 0)])
+@pytest.mark.parametrize(("lease_s", "keep_s"), [(6, 600), (600, 0)])
 def test_the_wait_for_lease_and_keep_time_survives_a_restart_and_a_join(hosts, lease_s, keep_s):
     hosts.init()
     hosts("a", "config", "set", f"timing.lease_ms={lease_s}s", f"timing.keep_ms={keep_s}s")
@@ -97,7 +95,6 @@ def test_the_wait_for_lease_and_keep_time_survives_a_restart_and_a_join(hosts, l
     assert waits("b")
 
 
-@pytest.mark.timing
 def test_restore_is_refused_while_an_old_node_answers(hosts):
     hosts.init()
     hosts("a", "backup", "saved")
@@ -113,7 +110,6 @@ def test_restore_is_refused_while_an_old_node_answers(hosts):
     restore(hosts, "b")
 
 
-@pytest.mark.timing
 @pytest.mark.parametrize("transport", ["zmq", "udp"])
 def test_an_old_disk_neither_joins_nor_disturbs_the_restored_cluster(hosts, transport):
     hosts("b", "join", hosts.init("a", "--transport", transport)[0])
@@ -138,7 +134,7 @@ def test_an_old_disk_neither_joins_nor_disturbs_the_restored_cluster(hosts, tran
         assert lock.valid
 
 
-@pytest.mark.timing
+@pytest.mark.smoke
 def test_restore_is_refused_while_a_node_calls_that_joined_after_the_backup(hosts):
     invitations = hosts.init()
     hosts("a", "backup", "saved")
@@ -149,7 +145,6 @@ def test_restore_is_refused_while_a_node_calls_that_joined_after_the_backup(host
     assert "is trying to reach" in refused.stderr
 
 
-@pytest.mark.timing
 def test_a_restored_host_takes_its_old_name_and_address(hosts):
     old_node = json.loads(hosts("a", "init", "--json", "--address", f"{hosts.address('a')}:7500"))["node"]
     hosts("a", "backup", "saved")
@@ -159,7 +154,6 @@ def test_a_restored_host_takes_its_old_name_and_address(hosts):
     assert json.loads(done.stdout)["node"] == old_node
 
 
-@pytest.mark.timing
 def test_restore_shows_date_and_keys_and_asks(hosts):
     hosts.init()
     hosts("a", "clients", "add", "web", "--user", "54321")
@@ -202,7 +196,6 @@ def test_backup_does_not_replace_that_of_another_cluster_with_the_same_name(host
     hosts("a", "backup", "saved")
 
 
-@pytest.mark.timing
 def test_backup_finds_the_socket_in_the_configuration_of_its_directory(hosts):
     hosts.init()
     hosts.stop("a", signal.SIGKILL)
@@ -213,7 +206,6 @@ def test_backup_finds_the_socket_in_the_configuration_of_its_directory(hosts):
     assert [node.name for node in read_backup(hosts.folder / "saved").nodes] == ["a"]
 
 
-@pytest.mark.timing
 @pytest.mark.parametrize("answer", ["stable", "delivery"])
 def test_the_answer_of_a_cluster_survives_a_restore_and_a_join(hosts, answer):
     hosts.init()
@@ -227,7 +219,7 @@ def test_the_answer_of_a_cluster_survives_a_restore_and_a_join(hosts, answer):
         assert {space.name: space.answer for space in locks.spaces()} == {"default": answer, "later": answer}
 
 
-@pytest.mark.timing
+@pytest.mark.smoke
 def test_restore_reads_standard_input(hosts):
     hosts.init()
     hosts("a", "clients", "add", "web", "--user", "54321")
@@ -239,7 +231,6 @@ def test_restore_reads_standard_input(hosts):
     assert [key["name"] for key in json.loads(hosts("a", "clients", "ls", "--json"))["clients"]] == ["web"]
 
 
-@pytest.mark.timing
 def test_a_key_store_that_is_almost_full_has_a_backup(hosts):
     hosts.init()
     hosts("a", "backup", "saved")

@@ -14,7 +14,7 @@ from tests.transcripts import assert_well_formed
 from tests.waiting import until
 from vsync.monitoring.health.hosts import VIEW_CHANGE_US
 
-pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing]
+pytestmark = [pytest.mark.live, pytest.mark.long]
 
 CALM = [3000, 6000, 30_000]
 DEFAULTS = [1000, 2000, 10_000]
@@ -23,6 +23,7 @@ DEFAULTS = [1000, 2000, 10_000]
 @pytest.fixture
 def hosts():
     with SeededHosts() as hosts:
+        hosts.timer_options = ()  # each test chooses
         yield hosts
 
 
@@ -56,6 +57,7 @@ def no_lock_is_lost(hosts, names):
         assert [each.wait_valid(90) for each in held] == [True] * len(held)
 
 
+@pytest.mark.timing
 def test_a_pause_of_two_seconds_costs_no_lock_in_a_new_cluster(hosts):
     hosts.three("--timers", "calm")
     hosts.settled("abc")
@@ -72,6 +74,7 @@ def test_a_pause_of_two_seconds_costs_no_lock_in_a_new_cluster(hosts):
     assert findings(hosts, "a").keys().isdisjoint({"short_stalls", "keep_too_short", "setting_differs"})
 
 
+@pytest.mark.timing
 def test_the_suggested_command_switches_a_running_cluster(hosts):
     hosts.three()
     hosts.settled("abc")
@@ -93,6 +96,7 @@ def test_the_suggested_command_switches_a_running_cluster(hosts):
     assert findings(hosts, "a").keys().isdisjoint({"short_stalls", "keep_too_short", "setting_differs"})
 
 
+@pytest.mark.timing
 def test_a_crash_is_no_reason_for_calm_timers(hosts):
     hosts.three()
     hosts.settled("abc")
@@ -117,6 +121,7 @@ def test_up_founds_a_cluster_with_calm_timers_and_a_later_host_needs_no_option(h
         assert time.monotonic() - began >= 36  # a lost cluster with these timers may still have kept locks
 
 
+@pytest.mark.timing
 def test_init_and_up_do_not_change_the_timers_of_an_existing_cluster(hosts):
     hosts.init()
     for words in (["init"], ["up", "--seeds", hosts.address("a")]):

@@ -11,6 +11,8 @@ import pytest
 
 import vsync
 from tests.managed.hosts import Hosts
+from tests.timers import timers_ms
+from tests.views import is_at_rest
 from tests.waiting import until
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
@@ -42,6 +44,16 @@ def restart(hosts, name, members):
     hosts.together(members)
 
 
+def wait_for_members(hosts, count):
+    """Wait for a view of this size at a. Unlike ``Hosts.together``, this needs no key store."""
+
+    def has_them():
+        status = hosts.status("a")
+        return is_at_rest(status) and len(status["view"]["members"]) == count
+
+    until(has_them, f"a view of {count}")
+
+
 def links_are_up(hosts, name, count):
     def are_up():
         return [row["state"] for row in hosts.status(name)["transport"]["links"]] == ["up"] * count
@@ -62,6 +74,7 @@ def by_hand(hosts, names, tables="", own=True):
         config(hosts, name).write_text(
             f'[cluster]\nname = "old"\nkey = "../cluster.key"\n{nodes}'
             + "[timing]\nkeep_ms = 0\n"  # the first grant would wait for it
+            + "".join(f"{key} = {ms}\n" for key, ms in timers_ms().items())
             + f'[node]\nname = "{name}"\n' * own
             + f'[daemon]\nsocket = "{folder}/vsyncd.sock"\nstate_dir = "{folder}/state"\n'
             + f'log_file = "{folder}/vsyncd.log"\n{tables.format(host=hosts.address(name))}'
@@ -83,7 +96,6 @@ def revokes(hosts):
         vsync.connect(url)
 
 
-@pytest.mark.timing
 def test_fence_agents_go_by_the_present_nodes(hosts):
     hosts("b", "join", hosts.init()[0])
     append(hosts, "a", '[dlm.fencing.b]\nagent = "true"\n')
@@ -97,7 +109,6 @@ def test_fence_agents_go_by_the_present_nodes(hosts):
     restart(hosts, "a", "a")
 
 
-@pytest.mark.timing
 def test_a_host_with_two_networks_joins_and_follows_a_corrected_link(hosts):
     def addresses(name):
         return "--address", f"{hosts.address(name)}:7410", "--address", f"{hosts.address(name)}:7420"
@@ -115,7 +126,6 @@ def test_a_host_with_two_networks_joins_and_follows_a_corrected_link(hosts):
         links_are_up(hosts, name, 2)
 
 
-@pytest.mark.timing
 def test_a_node_moves_by_an_invitation(hosts):
     hosts("b", "join", hosts.init()[0])
     hosts.stop("b")
@@ -132,23 +142,24 @@ def test_a_node_moves_by_an_invitation(hosts):
     assert "settings_not_applied" not in log.read_text()
 
 
-@pytest.mark.timing
+@pytest.mark.smoke
 def test_a_removed_host_sets_its_old_file_aside_when_it_joins(hosts):
     by_hand(hosts, "abc")
     for name in "abc":
         hosts.start(name)
+    wait_for_members(hosts, 3)
     hosts("a", "adopt")
+    hosts.together("abc")
     hosts.stop("c")
     hosts("a", "nodes", "remove", "c", "--yes")
     invitation = hosts.invite("a")
     former = config(hosts, "c").read_text()
     hosts("c", "join", invitation)
     assert config(hosts, "c").with_suffix(".toml.old").read_text() == former
-    assert hosts.votes("a") == {"a": 1, "b": 1, "c": 1}
     hosts.together("abc")
+    assert hosts.votes("a") == {"a": 1, "b": 1, "c": 1}
 
 
-@pytest.mark.timing
 def test_an_old_script_revokes_a_key_in_the_adopted_cluster(hosts):
     """One file serves all nodes, and ``vsyncd --node`` says which this one is."""
     by_hand(hosts, "ab", '[remote]\nlisten = "{host}:7412"\nkeys = "../clients.keys"\n', own=False)
@@ -156,13 +167,12 @@ def test_an_old_script_revokes_a_key_in_the_adopted_cluster(hosts):
     for name in "ab":
         daemon = [sys.executable, "-P", "-m", "vsync.daemon", "-c", config(hosts, name), "--node", name]
         subprocess.run(["setsid", "--fork", *daemon], env=hosts.env, stdin=subprocess.DEVNULL, check=True)
-    until(lambda: hosts.status("a") and hosts.status("b"), "the start")
+    wait_for_members(hosts, 2)
     hosts("a", "adopt")
     revokes(hosts)
     assert ":7413" not in hosts("a", "clients", "add", "new", "--user", "1234")  # no node listens there
 
 
-@pytest.mark.timing
 def test_an_old_script_reaches_a_daemon_whose_state_directory_is_not_in_the_file(hosts):
     by_hand(hosts, "a", '[remote]\nlisten = "{host}:7412"\nkeys = "../clients.keys"\n')
     file = config(hosts, "a")
@@ -175,17 +185,18 @@ def test_an_old_script_reaches_a_daemon_whose_state_directory_is_not_in_the_file
     revokes(hosts)
 
 
-@pytest.mark.timing
+@pytest.mark.smoke
 def test_a_cluster_with_a_node_that_would_forget_its_keys_is_not_adopted(hosts):
     by_hand(hosts, "ab")
     hosts.start("a")
     diskless = hosts.folder / "b/diskless.toml"
     diskless.write_text(re.sub(r"state_dir = .*\n", "", config(hosts, "b").read_text()))
     with vsync.Node(config=diskless):
-        until(lambda: hosts.status("a")["view"] and hosts.status("a")["view"]["primary"], "the quorum")
+        wait_for_members(hosts, 2)
         assert "node b has no state directory" in hosts.refusal("a", "adopt")
+    until(lambda: len(hosts.status("a")["view"]["members"]) == 1, "a view without b")
     with vsync.Node(config=config(hosts, "b")):
-        until(lambda: len(hosts.status("a")["view"]["members"]) == 2, "the return of b")
+        wait_for_members(hosts, 2)
         assert "manages" in hosts("a", "adopt")
 
 

@@ -17,6 +17,7 @@ import dlm
 import vsync
 from dlm.testing.clusters import MemoryCluster
 from tests.managed.hosts import Hosts
+from tests.timers import timers_ms
 from tests.waiting import until
 from vsync.cluster.keystore.folder import Folder
 from vsync.cluster.keystore.invitation import Invitation
@@ -32,11 +33,10 @@ def hosts():
         yield hosts
 
 
-@pytest.mark.timing
+@pytest.mark.smoke
 def test_one_host_becomes_two_and_keeps_its_quorum_alone(hosts):
     invitations = hosts.init()
     assert len(set(invitations)) == 2
-    assert re.search(r"keep_ms +10000", hosts("a", "config", "show"))
     with dlm.connect(hosts.url("a")) as locks, locks.lock("job", timeout=60) as held:
         hosts("b", "join", typed=f"\ufeff  vsync join {invitations[0]}\r\n")
         assert hosts.votes("b") == {"a": 1, "b": 0}
@@ -69,6 +69,7 @@ def test_init_and_join_do_not_wait_for_the_keep_time(hosts):
 
     invitations = hosts.init()
     assert not waits_for_kept_locks("a")
+    assert re.search(r"keep_ms +10000", hosts("a", "config", "show"))
     hosts("b", "join", typed=invitations[0])
     assert not waits_for_kept_locks("b")
 
@@ -130,7 +131,6 @@ def test_a_wrong_invitation_gets_one_sentence_and_changes_nothing(hosts):
     hosts.together("abc")
 
 
-@pytest.mark.timing
 @pytest.mark.parametrize("name", ["a", "b"])
 def test_an_empty_disk_begins_no_second_cluster(hosts, name):
     hosts.three()
@@ -145,7 +145,24 @@ def test_an_empty_disk_begins_no_second_cluster(hosts, name):
     hosts.together("abc")
 
 
-@pytest.mark.timing
+@pytest.mark.smoke
+def test_a_rotation_gives_all_nodes_a_new_key_and_costs_no_lock(hosts):
+    def keys():
+        return {row["key"] for row in json.loads(hosts("a", "keys", "show", "--json"))["nodes"]}
+
+    hosts("b", "join", hosts.init()[0])
+    hosts.together("ab")
+    former = Folder(hosts.folder / "a/state").read().store.keys.key.fingerprint
+    with dlm.connect(hosts.url("a")) as locks, locks.lock("job", timeout=90) as held:
+        new = json.loads(hosts("b", "keys", "rotate", "--json"))["key"]
+        assert new != former
+        until(lambda: keys() == {new}, "the new key at all nodes")
+        hosts.stop("b")
+        hosts.start("b")  # with the key from its disk
+        hosts.together("ab")
+        assert held.wait_valid(90)
+
+
 @pytest.mark.parametrize("transport", ["zmq", "udp"])
 def test_a_node_that_missed_a_key_is_told_what_to_do(hosts, transport):
     hosts.three("--transport", transport)
@@ -163,7 +180,6 @@ def test_a_node_that_missed_a_key_is_told_what_to_do(hosts, transport):
         assert held.valid
 
 
-@pytest.mark.timing
 def test_a_node_that_was_away_serves_no_revoked_key(hosts):
     def url(key):
         return f"vsync://{hosts.address('c')}?key={hosts.folder / key}.key"
@@ -227,6 +243,13 @@ def test_ensure_keeps_a_valid_client_key_and_replaces_any_other(hosts):
     assert is_accepted(fourth)
 
 
+@pytest.mark.smoke
+def test_a_client_key_comes_with_the_outer_url_if_the_ports_are_translated(hosts):
+    outer = hosts.address("z")
+    hosts.init("a", "--force", "--address", f"{outer}:8410", "--listen", f"{hosts.address('a')}:7410")
+    assert f"vsync://{outer}:8412?key=" in hosts("a", "clients", "add", "web", "--user", "4242")
+
+
 def test_ensure_is_refused_with_static_configuration(hosts):
     (hosts.folder / "empty.toml").touch()
     assert "--ensure" in hosts.refusal("a", "clients", "add", "web", "--user=1234", "--ensure", "-c", "empty.toml")
@@ -258,12 +281,12 @@ def test_no_key_is_in_a_recording_a_log_a_report_or_a_status(hosts):
         assert subprocess.run(replayed, capture_output=True, timeout=120).returncode == 0
 
 
-@pytest.mark.timing
 def test_hand_written_files_are_adopted_by_one_command(hosts):
     nodes = "".join(
         f'[[nodes]]\nid = {number}\nname = "{name}"\naddress = "{hosts.address(name)}:7410"\n'
         for number, name in enumerate("abc", 1)
     )
+    timers = "".join(f"{key} = {ms}\n" for key, ms in timers_ms().items())
     hosts("a", "keygen", "-o", "cluster.key")
 
     def write(name, key='key = "../cluster.key"', nodes=nodes):
@@ -272,6 +295,7 @@ def test_hand_written_files_are_adopted_by_one_command(hosts):
         (folder / "vsyncd.toml").write_text(
             f'[cluster]\nname = "old"\n{key}\n{nodes}[node]\nname = "{name}"\n'
             "[timing]\nkeep_ms = 0\n"  # the first grant would wait for it
+            f"{timers}"
             f'[remote]\nlisten = "{hosts.address(name)}:7412"\nkeys = "../clients.keys"\n'
             f'[daemon]\nsocket = "{hosts.url(name)}"\nstate_dir = "{folder}/state"\n'
             f'log_file = "{folder}/vsyncd.log"\n'

@@ -51,7 +51,6 @@ def test_a_single_host_also_waits_before_the_first_grant(hosts):
     assert seconds_until_grant(hosts, "a", began) >= FIRST_GRANT_S
 
 
-@pytest.mark.timing
 def test_hosts_that_start_apart_wait_for_the_last_one_and_a_repetition_changes_nothing(hosts):
     code, output = hosts.up("a", wait="1s")
     assert (code, output["changed"], output["ready"]) == (3, True, False)
@@ -77,7 +76,6 @@ def test_hosts_that_start_apart_wait_for_the_last_one_and_a_repetition_changes_n
     assert cluster_ids(hosts, "abc") == {before[1].store.cluster}
 
 
-@pytest.mark.timing
 def test_a_silent_seed_prevents_the_founding_although_enough_hosts_answer(hosts):
     hosts.up("c", expect=2)
     hosts.signal("c", signal.SIGSTOP)
@@ -89,7 +87,6 @@ def test_a_silent_seed_prevents_the_founding_although_enough_hosts_answer(hosts)
     hosts.settled("abc")
 
 
-@pytest.mark.timing
 def test_each_disagreement_between_the_hosts_is_a_reason_to_wait(hosts):
     for name in "ab":
         hosts.up(name, seeds="ab", expect=0)
@@ -118,7 +115,6 @@ def test_each_disagreement_between_the_hosts_is_a_reason_to_wait(hosts):
     hosts.settled("ab")
 
 
-@pytest.mark.timing
 @pytest.mark.parametrize("past", ["wiped", "left"])
 def test_a_former_member_neither_founds_a_cluster_nor_lets_others_found_one(hosts, past):
     hosts.found(names="ab", expect=2)
@@ -137,7 +133,7 @@ def test_a_former_member_neither_founds_a_cluster_nor_lets_others_found_one(host
         assert cluster_ids(hosts, "abc") == cluster
 
 
-@pytest.mark.timing
+@pytest.mark.smoke
 def test_a_host_without_expect_joins_and_needs_only_one_seed_that_is_a_member(hosts):
     hosts.found()
     code, output = hosts.up("d", seeds="zb", expect=0, wait="90s")
@@ -156,7 +152,6 @@ def test_a_wrong_command_line_writes_nothing(hosts, words, code):
     assert (done.returncode, done.stdout, hosts.names) == (code, "", [])
 
 
-@pytest.mark.timing
 def test_in_the_foreground_the_command_becomes_the_daemon(hosts):
     command = hosts.command("a", "up", "--seeds", hosts.address("a"), "--expect", "1", "--foreground")
     with subprocess.Popen(command, env=hosts.env, cwd=hosts.folder, stderr=subprocess.PIPE, text=True) as process:
@@ -187,7 +182,6 @@ def test_in_the_foreground_the_command_names_the_log_file_of_an_earlier_run(host
         assert str(hosts.folder / "a" / "vsyncd.log") in process.communicate(timeout=90)[1]
 
 
-@pytest.mark.timing
 def test_a_lock_survives_a_restart_of_all_hosts(hosts):
     hosts.found()
     with dlm.connect(hosts.url("a")) as locks, locks.lock("job", timeout=90) as held:
