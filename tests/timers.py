@@ -16,6 +16,7 @@ from vsync.types.presets import CALM
 from vsync.types.settings import Settings
 
 CALM_MS = {"token_ms": CALM.token_ms, "lease_ms": CALM.lease_ms}
+CALM_TABLE = "[timing]\n" + "".join(f"{key} = {ms}\n" for key, ms in CALM_MS.items())  #: for a configuration file
 
 _is_calm = True
 

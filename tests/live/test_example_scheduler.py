@@ -14,7 +14,7 @@ import pytest
 import vsync
 from tests.effort import effort
 from tests.repo.pages import ROOT
-from tests.timers import timers_ms
+from tests.timers import CALM_TABLE
 from tests.waiting import until
 from vsync.testing.local_cluster import free_ports, start_child
 
@@ -74,10 +74,6 @@ class Application:
         until(lambda: max(self.jobs("finished"), default=0) > newest, "a new job that is finished")
 
 
-def timing_table():
-    return "\n[timing]\n" + "".join(f"{key} = {ms}\n" for key, ms in timers_ms().items())
-
-
 @pytest.fixture
 def application(monkeypatch):
     with tempfile.TemporaryDirectory(prefix="vsync-") as short_path:
@@ -86,7 +82,7 @@ def application(monkeypatch):
             shutil.copy(program, directory)
         ports = iter(free_ports(3))
         config = re.sub(r':\d+"', lambda _: f':{next(ports)}"', (EXAMPLE / "cluster.toml").read_text())
-        (directory / "cluster.toml").write_text(config + timing_table())
+        (directory / "cluster.toml").write_text(config + CALM_TABLE)
         monkeypatch.chdir(directory)
         subprocess.run([sys.executable, "-m", "vsync", "keygen", "-o", "cluster.key"], check=True)
         application = Application(directory)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import threading
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -34,7 +35,8 @@ DEFAULT = Timing()
 
 @pytest.fixture(params=TRANSPORTS)
 def net(request: pytest.FixtureRequest) -> Iterator[NetnsCluster]:
-    with NetnsCluster(timers_ms(), transport=request.param, prefix="vscut") as cluster:
+    prefix = f"n{os.getpid()}"  # the tests of timing may run beside the others of this file
+    with NetnsCluster(timers_ms(), transport=request.param, prefix=prefix) as cluster:
         yield cluster
 
 

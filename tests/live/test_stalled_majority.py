@@ -7,13 +7,13 @@ import pytest
 
 import dlm
 from tests.live.helpers import status, works
-from tests.timers import LiveCluster
+from tests.timers import LiveCluster, timers
 from tests.waiting import until
 from vsync.transport.config import TRANSPORTS
 
-pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing]
+pytestmark = [pytest.mark.live, pytest.mark.long]
 
-STALL_S = 5
+STALL_LEASES = 2.5
 
 
 @pytest.mark.parametrize("transport", TRANSPORTS)
@@ -26,7 +26,7 @@ def test_the_node_that_did_not_stall_keeps_its_lock(transport):
 
         cluster.stop("b")
         cluster.stop("c")
-        time.sleep(STALL_S)
+        time.sleep(STALL_LEASES * timers().lease / 1e6)
         until(lambda: not status(cluster, "a")["view"]["primary"], "a has formed its own ring")
         assert (held["a"].kept, held["a"].valid, held["a"].lost.reason) == (False, False, "lease")
         cluster.cont("b")

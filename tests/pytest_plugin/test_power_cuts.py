@@ -1,13 +1,18 @@
 """Both kinds of cluster have disks, and can lose power."""
 
+from functools import partial
+
 import pytest
 
 import dlm
 import vsync
 from dlm.testing.clusters import ClusterError, DaemonCluster, MemoryCluster
 from tests.live.facts import add, run_job
+from tests.timers import CALM_TABLE
 
-DAEMONS = pytest.param(DaemonCluster, marks=[pytest.mark.long, pytest.mark.live, pytest.mark.timing])
+DAEMONS = pytest.param(
+    partial(DaemonCluster, config=CALM_TABLE), id="DaemonCluster", marks=[pytest.mark.long, pytest.mark.live]
+)
 
 
 @pytest.mark.parametrize("kind", [MemoryCluster, DAEMONS])

@@ -13,7 +13,7 @@ import pytest
 
 import dlm
 from tests.dlm.cli.run.guards import alive
-from tests.timers import LiveCluster
+from tests.timers import LiveCluster, timers
 from tests.waiting import until
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
@@ -178,7 +178,6 @@ def test_the_wait_for_the_record_of_a_run_obeys_signals_and_wait(start):
 # -- stalls
 
 
-@pytest.mark.timing
 def test_a_stall_of_the_daemon_kills_only_a_command_whose_lock_is_not_kept(unstarted, start):
     three = unstarted(3)
     three.start()
@@ -188,7 +187,7 @@ def test_a_stall_of_the_daemon_kills_only_a_command_whose_lock_is_not_kept(unsta
     unkept = start(node, "--no-keep", "unkept", "-c", script)
     assert [run.stdout.readline() for run in (plain, periodic, unkept)] == ["held\n"] * 3
     three.stop("a")
-    time.sleep(3)  # the length of the stall
+    time.sleep(1.5 * timers().lease / 1e6)  # the length of the stall
     assert unkept.wait(LONG_S) == 76
     three.cont("a")
     with dlm.connect(node.url) as locks:

@@ -13,7 +13,7 @@ import pytest
 
 import dlm
 import vsync
-from tests.timers import timers
+from tests.timers import CALM_TABLE, timers
 from tests.vsync.cluster.seeds.loopback import new_address, seeded, votes
 from tests.waiting import until
 from vsync.ipc.reply import wait_until
@@ -26,7 +26,9 @@ PATIENCE_S = 90
 @pytest.fixture(scope="module")
 def founder(tmp_path_factory):
     """The only voter of its cluster."""
-    with seeded(tmp_path_factory.mktemp("founder") / "a", remove_after=5) as node:
+    directory = tmp_path_factory.mktemp("founder")
+    (config := directory / "cluster.toml").write_text('[cluster]\nname = "vsync"\n' + CALM_TABLE)
+    with seeded(directory / "a", config=config, remove_after=5) as node:
         yield node
 
 
@@ -73,7 +75,6 @@ async def use_with_asyncio(node, name, fences, finished):
         return [await each.get("k", timeout=PATIENCE_S) for each in (of_client, of_node)]
 
 
-@pytest.mark.timing
 @pytest.mark.parametrize("name", ["thread", "process"])
 def test_all_clients_continue_after_the_node_was_removed(name, founder, tmp_path):
     node = seeded(tmp_path / name, seeds=founder.config.peers[0].addresses, process=name == "process")

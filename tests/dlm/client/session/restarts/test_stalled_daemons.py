@@ -70,6 +70,7 @@ def test_resting_clients_behind_a_balancer_leave_a_daemon_that_hangs(site, monke
     assert call.outcome().valid
 
 
+@pytest.mark.timing  # only a session timeout that is longer than the lease lets a client rest for so long
 def test_a_waiter_renews_its_lease_before_it_gets_the_lock(site):
     held, waiter = site.local("b").acquire("rested"), site.remote("a")
     pace = waiter._latest_session.channel.pace
