@@ -34,7 +34,6 @@ def rig():
         print(rig.report())
 
 
-@pytest.mark.timing
 @both_transports
 def test_ring_port_closed_at_a_joiner(rig, transport):
     (a,), b = rig.cluster("a", f"--transport {transport}"), rig.add("b")
@@ -56,7 +55,6 @@ def test_join_port_closed_at_a_member(rig):
     a.must("vsync keys rotate")
 
 
-@pytest.mark.timing
 def test_join_port_closed_at_the_third_joiner(rig):
     (a, b), c = rig.cluster("ab"), rig.add("c")
     c.firewall("tcp dport 7413")
@@ -66,7 +64,6 @@ def test_join_port_closed_at_the_third_joiner(rig):
     healthy([a, b, c])
 
 
-@pytest.mark.timing
 def test_a_container_joins_with_an_inner_address_that_a_member_has_too(rig):
     (a,), b = rig.cluster("a", "--address 10.0.0.1 --listen 0.0.0.0"), rig.add("b")
     for machine in a, b:
@@ -88,7 +85,6 @@ def test_the_tie_breaker_holds_votes_back(rig):
     healthy([a, b, c, d])
 
 
-@pytest.mark.timing
 def test_interrupted_rotation(rig):
     (a,) = rig.cluster("a")
     stop(a)
@@ -102,7 +98,6 @@ def test_interrupted_rotation(rig):
     healthy([a])
 
 
-@pytest.mark.timing
 def test_second_of_two_stopped(rig):
     a, b = rig.cluster("ab")
     stop(b)
@@ -110,7 +105,6 @@ def test_second_of_two_stopped(rig):
     healthy([a, b])
 
 
-@pytest.mark.timing
 def test_majority_gone_for_good(rig):
     a, b, c = rig.cluster()
     b.power_off()
@@ -120,7 +114,6 @@ def test_majority_gone_for_good(rig):
     healthy([a])
 
 
-@pytest.mark.timing
 @both_transports
 def test_no_override_is_offered_while_a_node_that_was_added_later_calls(rig, transport):
     a, b = rig.cluster("ab", f"--transport {transport}")
@@ -140,7 +133,6 @@ def test_no_override_is_offered_while_a_node_that_was_added_later_calls(rig, tra
     healthy([b, c])
 
 
-@pytest.mark.timing
 def test_all_hosts_have_moved_without_telling_each_other(rig):
     """Each node knows only its own new address."""
     hosts = rig.cluster()
@@ -157,7 +149,6 @@ def test_all_hosts_have_moved_without_telling_each_other(rig):
     healthy(hosts)
 
 
-@pytest.mark.timing
 def test_the_only_voter_is_gone_for_good(rig):
     a, b = rig.cluster("ab", "--transport udp")
     a.power_off()
@@ -165,7 +156,6 @@ def test_the_only_voter_is_gone_for_good(rig):
     healthy([b])
 
 
-@pytest.mark.timing
 def test_a_quorum_that_rests_on_an_override(rig):
     a, b, c = rig.cluster()
     b.power_off()
@@ -178,7 +168,6 @@ def test_a_quorum_that_rests_on_an_override(rig):
     healthy([a, d])
 
 
-@pytest.mark.timing
 def test_an_override_beside_a_running_majority_is_a_second_primary(rig):
     a, b, c = rig.cluster()
     a.firewall("tcp dport 7410", "tcp sport 7410")
@@ -191,7 +180,6 @@ def test_an_override_beside_a_running_majority_is_a_second_primary(rig):
     healthy([a, b, c])
 
 
-@pytest.mark.timing
 @both_transports
 def test_a_replaced_machine_runs(rig, transport):
     a, old = rig.cluster("ab", f"--transport {transport}")
@@ -203,7 +191,6 @@ def test_a_replaced_machine_runs(rig, transport):
     healthy([a, new])
 
 
-@pytest.mark.timing
 def test_a_replaced_majority_returns_as_a_second_primary(rig):
     """The ring would tell the old machines at once, so a firewall keeps them from hearing that."""
     a, b, c = rig.cluster()
@@ -223,7 +210,6 @@ def test_a_replaced_majority_returns_as_a_second_primary(rig):
     healthy([a, new, c])
 
 
-@pytest.mark.timing
 @both_transports
 def test_first_host_rebuilt_as_another_cluster(rig, transport):
     a, b, c = rig.cluster(options=f"--transport {transport}")
@@ -242,7 +228,6 @@ def test_first_host_rebuilt_as_another_cluster(rig, transport):
     healthy([a, b, c])
 
 
-@pytest.mark.timing
 def test_init_on_two_hosts_and_files_deleted_under_the_daemon(rig):
     (a,), (b,) = rig.cluster("a"), rig.cluster("b")
     b.must("rm -r DIR/vsyncd.toml DIR/state")

@@ -9,7 +9,7 @@ from tests.machines.advice import findings, follow, heal, healthy
 from tests.machines.incidents import diagnosed, stop, wait_for_members
 from tests.machines.rig import MARKS, Machine, Rig, eventually
 
-pytestmark = [pytest.mark.long, pytest.mark.timing, *MARKS]
+pytestmark = [pytest.mark.long, *MARKS]
 
 CLOCK_AHEAD = """
 import runpy, time
@@ -42,7 +42,7 @@ def hosts(shared):
     """The tests share one cluster, as each of them ends with a healthy one."""
     rig = shared[0].rig
     rig.transcript.clear()
-    rig.together(shared, seconds=10)
+    rig.together(shared)
     yield shared
     print(rig.report())
 

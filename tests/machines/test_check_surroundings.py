@@ -53,7 +53,6 @@ def test_a_switch_port_drops_large_packets(rig):
     healthy([a, b])
 
 
-@pytest.mark.timing
 def test_another_machine_takes_the_address(rig):
     (a, b), printer = rig.cluster("ab"), rig.add("printer")
     hardware = "02:00:0a:00:00:03"
@@ -75,7 +74,6 @@ def test_another_machine_takes_the_address(rig):
     healthy([a, b])
 
 
-@pytest.mark.timing
 def test_a_route_diverts_the_packets_for_one_node(rig):
     a, b, c = rig.cluster()
     c.must("ip link add docker0 up type bridge && ip route add 10.0.0.0/31 dev docker0")
@@ -102,7 +100,6 @@ def test_a_cable_loses_packets(rig):
     healthy([a, b, c])
 
 
-@pytest.mark.timing
 def test_a_signal_has_stopped_the_daemon(rig):
     (a,) = rig.cluster("a")
     a.must(f"kill -STOP {DAEMON}")
@@ -116,7 +113,6 @@ def test_a_deleted_socket_needs_no_remedy(rig):
     healthy([a])
 
 
-@pytest.mark.timing
 def test_another_program_takes_the_port(rig):
     (a,) = rig.cluster("a")
     stop(a)
@@ -147,7 +143,6 @@ def test_an_unknown_key_is_written_to_the_file_of_a_running_daemon(rig):
     healthy([a])
 
 
-@pytest.mark.timing
 def test_the_state_directory_of_a_running_daemon_is_emptied(rig):
     a, b, c = rig.cluster()
     c.must("rm -rf DIR/state/*")

@@ -8,7 +8,7 @@ import pytest
 from tests.machines.programs import two_holders
 from tests.machines.rig import MARKS, Rig, eventually
 
-pytestmark = [pytest.mark.long, pytest.mark.timing, *MARKS]
+pytestmark = [pytest.mark.long, *MARKS]
 
 both_transports = pytest.mark.parametrize("transport", ["zmq", "udp"])
 
@@ -72,6 +72,7 @@ def test_init_on_a_host_that_has_left_begins_no_second_cluster(rig):
     a.must("vsync init --force --dir DIR")
 
 
+@pytest.mark.timing
 def test_init_and_join_say_whether_they_have_changed_anything(rig):
     def changes(machine, line):
         return json.loads(machine.must(f"{line} --dir DIR --json").out)["changed"]

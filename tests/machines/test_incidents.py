@@ -101,7 +101,6 @@ def restart(machine):
     assert machine.boot()
 
 
-@pytest.mark.timing
 def test_unplugged_cable(rig, as_on_the_page):
     a, _, c = hosts = rig.cluster()
     rig.switch.ip("link add spare up type bridge")
@@ -115,7 +114,6 @@ def test_unplugged_cable(rig, as_on_the_page):
     cured(hosts)
 
 
-@pytest.mark.timing
 def test_network_partition(rig, as_on_the_page):
     hosts = rig.cluster("abcde")
     rig.partition(hosts[3:])
@@ -124,7 +122,6 @@ def test_network_partition(rig, as_on_the_page):
     cured(hosts)
 
 
-@pytest.mark.timing
 def test_one_broken_path(rig, as_on_the_page):
     a, _, c = hosts = rig.cluster()
     a.firewall(f"ip saddr {c.address}")
@@ -135,7 +132,6 @@ def test_one_broken_path(rig, as_on_the_page):
     cured(hosts)
 
 
-@pytest.mark.timing
 def test_loss_in_one_direction(rig, as_on_the_page):
     a, _, c = hosts = rig.cluster(options="--transport udp")
     c.firewall(f"ip saddr {a.address}")
@@ -144,7 +140,6 @@ def test_loss_in_one_direction(rig, as_on_the_page):
     cured(hosts)
 
 
-@pytest.mark.timing
 def test_missed_key_rotation(rig, as_on_the_page):
     a, _, c = hosts = rig.cluster()
     stop(c)
@@ -155,7 +150,6 @@ def test_missed_key_rotation(rig, as_on_the_page):
     cured(hosts)
 
 
-@pytest.mark.timing
 def test_second_cluster_on_a_rebuilt_host(rig, as_on_the_page):
     a, _, c = hosts = rig.cluster()
     c.power_off()
@@ -167,7 +161,6 @@ def test_second_cluster_on_a_rebuilt_host(rig, as_on_the_page):
     cured(hosts)
 
 
-@pytest.mark.timing
 def test_cloned_host(rig, as_on_the_page):
     hosts = rig.cluster()
     clone = rig["c"].clone("d")
@@ -198,7 +191,6 @@ def test_mismatched_timers(rig, as_on_the_page):
     cured(hosts)
 
 
-@pytest.mark.timing
 def test_wrong_transport(rig, as_on_the_page):
     hosts = rig.cluster()
     with wrong_file(rig["c"], 'transport = "zmq"', 'transport = "udp"'):
@@ -206,7 +198,6 @@ def test_wrong_transport(rig, as_on_the_page):
     cured(hosts)
 
 
-@pytest.mark.timing
 def test_port_in_use(rig, as_on_the_page):
     _, _, c = hosts = rig.cluster()
     stop(c)
@@ -223,7 +214,6 @@ def test_port_in_use(rig, as_on_the_page):
     cured(hosts)
 
 
-@pytest.mark.timing
 def test_disk_full(rig, as_on_the_page):
     _, _, c = hosts = rig.cluster()
     stop(c)
@@ -236,7 +226,6 @@ def test_disk_full(rig, as_on_the_page):
     cured(hosts)
 
 
-@pytest.mark.timing
 @pytest.mark.skipif(not shutil.which("bindfs"), reason="bindfs is not installed")
 def test_disk_hung(rig, as_on_the_page):
     """Imitated: the disk is a FUSE file system whose server is stopped. The write really blocks in the kernel."""
@@ -266,7 +255,6 @@ def test_stopped_daemon(rig, as_on_the_page):
     assert eventually(lambda: "c stalled for" in a.run("vsync check").said, PATIENCE_S)
 
 
-@pytest.mark.timing
 def test_out_of_file_descriptors(rig, as_on_the_page):
     _, _, c = hosts = rig.cluster()
     rig.folder.chmod(0o755)
@@ -280,7 +268,6 @@ def test_out_of_file_descriptors(rig, as_on_the_page):
         cured(hosts)
 
 
-@pytest.mark.timing
 def test_clock_ahead(rig, as_on_the_page):
     """Imitated: only the daemon's clock is shifted, so a restart stands for setting it."""
     _, _, c = hosts = rig.cluster()
@@ -293,7 +280,6 @@ def test_clock_ahead(rig, as_on_the_page):
     cured(hosts)
 
 
-@pytest.mark.timing
 def test_power_loss(rig, as_on_the_page):
     """Imitated: the cable is pulled and all processes are killed; the disk loses nothing."""
     a, _, c = hosts = rig.cluster()
@@ -303,7 +289,6 @@ def test_power_loss(rig, as_on_the_page):
     cured(hosts)
 
 
-@pytest.mark.timing
 def test_no_quorum(rig, as_on_the_page):
     a, b, c = hosts = rig.cluster()
     stop(b)
@@ -358,7 +343,6 @@ def test_deadlock_of_two_scripts(rig, as_on_the_page):
     assert [each.wait(PATIENCE_S) for each in [script(host, "db", "files") for host in (a, b)]] == [0, 0]
 
 
-@pytest.mark.timing
 def test_unanswered_stonith(rig, as_on_the_page):
     """Imitated: the power loss as in ``test_power_loss``; the agent is a script that sleeps."""
     a, _, c = hosts = rig.cluster()

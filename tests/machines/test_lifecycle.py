@@ -10,6 +10,7 @@ import shutil
 import pytest
 
 from tests.machines.rig import MARKS, ROOT, Rig, eventually
+from tests.managed.hosts import set_timers
 from vsync.cluster.keystore.folder import Folder
 from vsync.cluster.lifecycle import TABLE, Command, HostState
 
@@ -73,6 +74,7 @@ class Stage:
         self.rig, self.state = rig, state
         self.first, self.host = rig.add("a"), rig.add("b")
         self.own_line, self.spare_line = self.first.must("vsync init --force --dir DIR").out.splitlines()
+        set_timers(self.first.url)
         self.members = [self.first]
         if state not in ON_A_NEW_HOST:
             self.host.must(f"{self.own_line} --dir DIR")
@@ -239,7 +241,7 @@ def expect_idle(stage, command):
     assert eventually(lambda: stage.host.answer()["view"], 60)
     if stage.state is not S.RENUMBERED:
         assert eventually(lambda: stage.state.value in stage.host.answer()["quorum"]["why"], 60)
-    assert "not primary" in stage.host.run("vsync config set timing.lease_ms=3000").said
+    assert "not primary" in stage.host.run("vsync config set timing.lease_ms=8000").said
     assert stage.first.status()["view"]["id"] == view
 
 
@@ -274,7 +276,6 @@ EXPECTATIONS = {
 }
 
 
-@pytest.mark.timing
 @pytest.mark.parametrize("state", S, ids=lambda state: state.name.lower())
 def test_every_command_has_its_outcome(state, backup):
     with Rig(forks=True) as rig:

@@ -8,6 +8,8 @@ import pytest
 from tests.effort import sample
 from tests.machines.programs import two_holders
 from tests.machines.rig import MARKS, Rig, at_once, eventually
+from tests.managed.hosts import set_timers
+from tests.timers import timers_ms
 
 pytestmark = [pytest.mark.long, *MARKS]
 TRANSPORTS = ["zmq", "udp"]
@@ -75,7 +77,7 @@ def addresses(machine):
 
 def holding(machine, name="job", url=None):
     program = machine.hold(name, url)
-    assert eventually(program.valid, 60)
+    assert eventually(program.valid, 120)
     return program
 
 
@@ -88,7 +90,6 @@ def client_key(machine):
     return machine.rig.folder / "web.key"
 
 
-@pytest.mark.timing
 def test_the_only_node_moves_with_its_client_keys_and_rising_fencing_tokens(rig):
     (a,) = rig.cluster("a")
     key, before = client_key(a), fence(a)
@@ -119,7 +120,6 @@ def test_a_refused_or_repeated_move_leaves_the_daemon_running(rig):
     assert (a.dir / "state/lock").read_text() == process
 
 
-@pytest.mark.timing
 @pytest.mark.parametrize("transport", TRANSPORTS)
 def test_one_of_three_moves_while_the_others_keep_their_locks_and_an_absent_node_learns_of_it(rig, transport):
     a, b, c = rig.cluster("abc", f"--transport {transport}")
@@ -136,7 +136,6 @@ def test_one_of_three_moves_while_the_others_keep_their_locks_and_an_absent_node
     rig.together([a, b, c])
 
 
-@pytest.mark.timing
 @transports
 def test_all_nodes_move_to_another_subnet_one_of_them_later(rig, transport):
     a, b, c = machines = rig.cluster("abc", f"--transport {transport}")
@@ -153,7 +152,6 @@ def test_all_nodes_move_to_another_subnet_one_of_them_later(rig, transport):
     assert fence(c) > before
 
 
-@pytest.mark.timing
 @transports
 def test_the_only_voter_of_two_moves_alone_and_an_equal_voter_needs_the_printed_line(rig, transport):
     a, b = rig.cluster("ab", f"--transport {transport}")
@@ -168,7 +166,6 @@ def test_the_only_voter_of_two_moves_alone_and_an_equal_voter_needs_the_printed_
     rig.together([a, b])
 
 
-@pytest.mark.timing
 @transports
 @pytest.mark.parametrize("votes", [1, 3])
 def test_two_nodes_swap_their_addresses_with_or_without_a_quorum_elsewhere(rig, transport, votes):
@@ -182,7 +179,6 @@ def test_two_nodes_swap_their_addresses_with_or_without_a_quorum_elsewhere(rig, 
     assert addresses(a)["b"] == "10.0.0.3:7410"
 
 
-@pytest.mark.timing
 def test_a_node_starts_without_its_first_address_and_moves_on_two_links(rig):
     a, b = rig.cluster("ab")
     for machine in a, b:
@@ -202,7 +198,6 @@ def test_a_node_starts_without_its_first_address_and_moves_on_two_links(rig):
     assert eventually(lambda: [link["state"] for link in a.status()["transport"]["links"]] == ["up", "up"], 60)
 
 
-@pytest.mark.timing
 def test_neither_a_clone_nor_a_replaced_machine_can_move(rig):
     a, b = rig.cluster("ab")
     clone = b.clone(address="10.0.0.9")
@@ -219,7 +214,6 @@ def test_neither_a_clone_nor_a_replaced_machine_can_move(rig):
     assert addresses(a)["b"] == f"{successor.address}:7410"
 
 
-@pytest.mark.timing
 @pytest.mark.parametrize("name", ["a", "b"], ids=["the only voter", "with a quorum elsewhere"])
 def test_a_move_is_repeated_after_an_interruption_and_a_boot_at_any_step(rig, name):
     machines, mover = rig.cluster("ab"), rig[name]
@@ -238,12 +232,12 @@ def test_a_move_is_repeated_after_an_interruption_and_a_boot_at_any_step(rig, na
         assert {addresses(machine)[name] for machine in machines} == {address}
 
 
-@pytest.mark.timing
 def test_adopted_nodes_move_with_and_without_a_list_in_their_files(rig):
     a, b = machines = rig.add("a"), rig.add("b")
     a.must(f"vsync keygen -o {rig.folder}/cluster.key")
     head = f'[cluster]\nname = "old"\nkey = "{rig.folder}/cluster.key"\n'
     head += '[daemon]\nsocket = "DIR/vsyncd.sock"\nstate_dir = "DIR/state"\n'
+    head += "[timing]\n" + "".join(f"{key} = {ms}\n" for key, ms in timers_ms().items())
     rows = (
         f"[[nodes]]\nid = {m.number}\nname = '{m.name}'\naddress = '{m.address}:7410' # rack\n" for m in machines
     )
@@ -261,7 +255,6 @@ def test_adopted_nodes_move_with_and_without_a_list_in_their_files(rig):
     assert b.status()["remote"]["listen"] == "10.0.1.2:8000"
 
 
-@pytest.mark.timing
 @transports
 def test_nodes_behind_address_translation_are_set_up_with_listen_and_move(rig, transport):
     a, b = machines = rig.add("a"), rig.add("b")
@@ -274,6 +267,7 @@ def test_nodes_behind_address_translation_are_set_up_with_listen_and_move(rig, t
     assert "--listen" in a.run(init).said
     assert "cannot be used" in a.run(f"{init} --listen 10.0.0.77").said
     line = a.must(f"{init} --listen 10.0.0.1").out.splitlines()[0]
+    set_timers(a.url)
     b.must(f"{line} --dir DIR --address 10.9.2.1 --listen 0.0.0.0")
     assert "set listen under [node]" in a.run(f"{init} --listen 0.0.0.0").said
     move(b, "--address 10.9.2.2 --wait 60")
@@ -281,7 +275,6 @@ def test_nodes_behind_address_translation_are_set_up_with_listen_and_move(rig, t
     assert addresses(a) == {"a": "10.9.1.1:7410", "b": "10.9.2.2:7410"}
 
 
-@pytest.mark.timing
 def test_a_loopback_address_is_refused_unless_all_nodes_have_one():
     with Rig(forks=True) as rig:
         a, b = rig.cluster("ab")
@@ -291,7 +284,6 @@ def test_a_loopback_address_is_refused_unless_all_nodes_have_one():
         assert move(a, "--address 127.0.0.1 --wait 60")["primary"]
 
 
-@pytest.mark.timing
 def test_a_member_that_the_quorum_needs_while_a_voter_is_absent_moves_only_with_others_or_when_stopped():
     with Rig(forks=True) as rig:
         a, b, c = rig.cluster("abc")
@@ -311,7 +303,6 @@ def test_a_member_that_the_quorum_needs_while_a_voter_is_absent_moves_only_with_
         rig.together([a, c])
 
 
-@pytest.mark.timing
 def test_nodes_that_each_move_alone_at_the_same_time_return_at_their_old_addresses():
     with Rig(forks=True) as rig:
         machines = rig.cluster("abc")
@@ -325,7 +316,6 @@ def test_nodes_that_each_move_alone_at_the_same_time_return_at_their_old_address
         assert [addresses(machines[0])[each.name].endswith(":7500") for each in machines] == has_moved
 
 
-@pytest.mark.timing
 def test_a_running_node_does_not_move_alone_while_the_other_nodes_are_stopped():
     with Rig(forks=True) as rig:
         a, b, c = rig.cluster("abc")

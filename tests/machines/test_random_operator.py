@@ -10,9 +10,10 @@ from tests.machines.random_operator.sequence import play
 from tests.machines.random_operator.site import Site
 from tests.machines.rig import MARKS, Rig, eventually
 
-pytestmark = [pytest.mark.long, pytest.mark.timing, *MARKS]
+pytestmark = [pytest.mark.long, *MARKS]
 
 
+@pytest.mark.timing
 @pytest.mark.timeout(1200)
 @pytest.mark.parametrize("seed", range(effort(2, 12)))
 def test_operations_and_mishaps_keep_locks_safe_and_the_advice_repairs_them(seed):

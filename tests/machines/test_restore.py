@@ -7,7 +7,7 @@ import pytest
 
 from tests.machines.rig import MARKS
 
-pytestmark = [pytest.mark.long, pytest.mark.timing, *MARKS]
+pytestmark = [pytest.mark.long, *MARKS]
 RESTORE = "vsync restore ../saved --yes --dir DIR"
 
 #: Runs ``vsync``, which waits for a line before it first starts the daemon.

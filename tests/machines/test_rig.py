@@ -14,7 +14,6 @@ def reaches(source, target):
     return "refused" in source.run(f"LC_ALL=C timeout 2 bash -c ': < /dev/tcp/{target.address}/9'").err
 
 
-@pytest.mark.timing
 def test_a_lock_passes_on_after_a_power_loss_and_a_copy_of_the_disk_boots():
     with Rig() as rig:
         a, b, c = rig.cluster()

@@ -7,7 +7,7 @@ import pytest
 from tests.machines.programs import two_holders
 from tests.machines.rig import MARKS, Rig, at_once, eventually
 
-pytestmark = [pytest.mark.long, pytest.mark.timing, *MARKS]
+pytestmark = [pytest.mark.long, *MARKS]
 
 PATIENCE_S = 90
 

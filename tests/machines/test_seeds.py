@@ -5,7 +5,7 @@ import pytest
 from tests.machines.rig import MARKS, at_once, eventually
 from vsync.cluster.keystore.folder import Folder
 
-pytestmark = [pytest.mark.long, pytest.mark.timing, *MARKS]
+pytestmark = [pytest.mark.long, *MARKS]
 
 NAME = "vsync.internal"
 
@@ -28,7 +28,7 @@ def add_ipv6(machine):
 
 
 def up(rig, machines, options, seeds=NAME):
-    line = f"vsync up --seeds {seeds} --secret-file {rig.secret} --dir DIR {options}"
+    line = f"vsync up --seeds {seeds} --secret-file {rig.secret} --dir DIR {options} {rig.timer_options}"
     return at_once(lambda machine: machine.run(line).code, machines)
 
 

@@ -13,7 +13,7 @@ from vsync.cluster.keystore.folder import Folder
 from vsync.cluster.keystore.join_secret import read_secret
 from vsync.cluster.management.certificates import seeker_secret
 
-pytestmark = [pytest.mark.long, pytest.mark.timing, *MARKS]
+pytestmark = [pytest.mark.long, *MARKS]
 
 #: Writes all frames of the machine's own interface to the standard output.
 CAPTURE = """
@@ -96,7 +96,7 @@ def test_the_advice_of_check_moves_a_cluster_whose_hosts_all_have_new_addresses(
 
 def test_a_full_disk_delays_the_founding_and_splits_nothing(rig):
     machines = a, b, c = [rig.add(name) for name in "abc"]
-    line = rig.up_line(machines, "--expect 3 --wait 0")
+    line = rig.up_line(machines, f"--expect 3 --wait 0 {rig.timer_options}")
     c.must("mkdir -p DIR/state; mount -t tmpfs -o size=1m tmpfs DIR/state")
     c.must(line)
     assert eventually(c.why_waiting, 60)
@@ -123,7 +123,7 @@ def test_the_secret_is_in_no_output_and_does_not_cross_the_network(rig):
     with capture.open("wb") as file:
         a.spawn(f"exec {sys.executable} -c '{CAPTURE}'", stdout=file, stderr=subprocess.STDOUT)
     assert eventually(lambda: capture.read_bytes().startswith(b"ready"), 60)
-    line = f"vsync up --seeds {a.address},{b.address} --expect 2 --dir DIR"
+    line = f"vsync up --seeds {a.address},{b.address} --expect 2 --dir DIR {rig.timer_options}"
     for machine in machines:
         machine.env["VSYNC_SECRET"] = text
         machine.must(f"{line} --wait 0" if machine is a else f"{line} --json")

@@ -6,7 +6,7 @@ from tests.machines import advice
 from tests.machines.rig import MARKS, at_once, eventually
 from tests.waiting import until
 
-pytestmark = [pytest.mark.long, pytest.mark.timing, *MARKS]
+pytestmark = [pytest.mark.long, *MARKS]
 
 
 def lose_disks(machines, line, keep_config=False):
@@ -44,7 +44,8 @@ def test_after_the_loss_of_all_disks_a_backup_brings_the_client_keys_back(rig, k
     a.must("vsync clients add app --user nobody --output ../app.key")
     a.must("vsync backup ../saved")
     keys = a.must("vsync clients ls --json").out
-    line, restore = rig.up_line(machines, "--expect 2 --wait 0"), "vsync restore ../saved --yes --dir DIR"
+    line = rig.up_line(machines, f"--expect 2 --wait 0 {rig.timer_options}")
+    restore = "vsync restore ../saved --yes --dir DIR"
     lose_disks(machines, line, keep_config)
     if keep_config:
         found = advice.finding(a, "daemon_waiting", lambda row: advice.steps_of(row, "all_lost"))

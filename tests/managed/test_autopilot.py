@@ -12,7 +12,7 @@ import vsync
 from tests.managed.seeded import SeededHosts
 from tests.waiting import until
 
-pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing]
+pytestmark = [pytest.mark.live, pytest.mark.long]
 
 REMOVE_AFTER_S = 5
 REMOVE_AFTER = ("--remove-after", f"{REMOVE_AFTER_S}s")
@@ -121,6 +121,7 @@ def test_nodes_leave_when_they_stop_until_the_expected_number_remains(hosts):
     hosts.settled("abce")
 
 
+@pytest.mark.timing
 def test_nodes_that_stop_simultaneously_all_stay_members(hosts):
     hosts.found("--leave-on-stop")
     grow(hosts, "d", "--leave-on-stop")
@@ -153,6 +154,7 @@ def test_standbys_get_votes_before_a_stop_would_end_the_quorum(hosts):
     assert set(hosts.votes("c")) == set("abcde")
 
 
+@pytest.mark.timing
 def test_a_simultaneous_stop_of_voters_and_standbys_moves_no_vote(hosts):
     with_two_standbys(hosts)
     for name in "abcde":

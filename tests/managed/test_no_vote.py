@@ -6,7 +6,7 @@ import vsync
 from tests.managed.seeded import SeededHosts
 from tests.waiting import until
 
-pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing]
+pytestmark = [pytest.mark.live, pytest.mark.long]
 
 VOTERS = ("--voters", "3")
 

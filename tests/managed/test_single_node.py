@@ -10,7 +10,7 @@ from tests.live.disks import fill, small_disk
 from tests.managed.hosts import Hosts
 from tests.waiting import until
 
-pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing]
+pytestmark = [pytest.mark.live, pytest.mark.long]
 
 
 @pytest.fixture
@@ -59,7 +59,7 @@ def test_no_lock_is_valid_when_the_only_node_has_left_after_its_lease_was_lowere
     hosts("a", "config", "set", "timing.keep_ms=3000", "timing.lease_ms=20000")
     with dlm.connect(hosts.url("a")) as locks:
         held = locks.acquire("job", timeout=LONG_S, keep=True)
-        hosts("a", "config", "set", "timing.lease_ms=2000")
+        hosts("a", "config", "set", "timing.lease_ms=4000")
         assert json.loads(hosts("a", "leave", "--yes", "--json"))["outcome"] == "ended"
         assert not held.valid
 

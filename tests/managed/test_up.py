@@ -9,13 +9,11 @@ import pytest
 
 import dlm
 from tests.managed.seeded import SeededHosts
+from tests.timers import timers
 from tests.waiting import until
 from vsync.cluster.keystore.wishes import Wishes
-from vsync.types.settings import Settings
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
-
-FIRST_GRANT_S = (Settings().timing.lease + Settings().timing.keep) / 1e6
 
 
 @pytest.fixture
@@ -26,6 +24,10 @@ def hosts():
 
 def cluster_ids(hosts, names):
     return {hosts.stored(name).store.cluster for name in names}
+
+
+def first_grant_s():
+    return (timers().lease + timers().keep) / 1e6
 
 
 def seconds_until_grant(hosts, name, began):
@@ -41,14 +43,13 @@ def test_hosts_that_start_together_found_one_cluster_and_wait_before_the_first_g
     assert sorted(each["node"]["id"] for each in outputs) == [1, 2, 3]
     assert len(cluster_ids(hosts, "abc")) == 1
     with ThreadPoolExecutor(3) as pool:
-        assert min(pool.map(lambda name: seconds_until_grant(hosts, name, began), "abc")) >= FIRST_GRANT_S
+        assert min(pool.map(lambda name: seconds_until_grant(hosts, name, began), "abc")) >= first_grant_s()
 
 
-@pytest.mark.timing
 def test_a_single_host_also_waits_before_the_first_grant(hosts):
     began = time.monotonic()
     hosts.found(names="a", expect=1)
-    assert seconds_until_grant(hosts, "a", began) >= FIRST_GRANT_S
+    assert seconds_until_grant(hosts, "a", began) >= first_grant_s()
 
 
 def test_hosts_that_start_apart_wait_for_the_last_one_and_a_repetition_changes_nothing(hosts):

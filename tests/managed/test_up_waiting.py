@@ -82,7 +82,7 @@ def test_a_report_has_the_reason_and_a_good_configuration(hosts):
 def test_the_configuration_is_checked_and_reloaded(hosts):
     config, pid = hosts.folder / "a/vsyncd.toml", hosts.pid("a")
     assert check_config(hosts).returncode == 0
-    config.write_text(config.read_text() + 'log_level = "debug"\n')
+    config.write_text(config.read_text().replace("[daemon]\n", '[daemon]\nlog_level = "debug"\n'))
     os.kill(pid, signal.SIGHUP)
     (line,) = until(lambda: [line for line in hosts.log("a").splitlines() if '"reloaded"' in line], "the reload")
     assert json.loads(line)["log_level"] == "debug"
@@ -107,7 +107,6 @@ def test_a_corrupt_file_stops_the_start_and_its_remedy_works(hosts, name):
     hosts.waits("a", "has been a node" if name == "pledge" else REASON)
 
 
-@pytest.mark.timing
 def test_a_failed_join_leaves_the_host_waiting_and_a_good_one_gets_the_usual_port(hosts):
     hosts.init("b", "--force")
     invitation = hosts.invite("b")
@@ -119,7 +118,6 @@ def test_a_failed_join_leaves_the_host_waiting_and_a_good_one_gets_the_usual_por
     hosts.together("ab")
 
 
-@pytest.mark.timing
 @pytest.mark.parametrize("then", ["up", "init"])
 def test_a_host_that_has_only_waited_is_not_a_former_member(hosts, then):
     hosts.up("a", "--transport", "udp", seeds="a", expect=2)  # this renames the first configuration
@@ -132,7 +130,6 @@ def test_a_host_that_has_only_waited_is_not_a_former_member(hosts, then):
     hosts.settled("a")
 
 
-@pytest.mark.timing
 def test_a_former_member_stays_one_until_the_operator_follows_the_printed_steps(hosts):
     hosts.found(names="a", expect=1)
     hosts.wipe("a", keep_config=True)
