@@ -121,7 +121,7 @@ def run_init_and_join(vsync, env=PLAIN):
             options = "--dir", name, "--name", name, "--address", f"{hosts[name]}:{port}"
             return run(vsync, *words, *options, env=env, cwd=directory)
 
-        invitation = set_up("a", "init").split()[-1]
+        invitation = set_up("a", "init", "--timers", "calm").split()[-1]
         url = json.loads(set_up("b", "join", invitation, "--json"))["url"]
         run(vsync, "keys", "rotate", "--url", url, env=env)
         run(vsync, "clients", "add", "web", "--user=12345", "--url", url, env=env, cwd=directory)

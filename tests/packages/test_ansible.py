@@ -13,7 +13,7 @@ from tests.operating.lan import lan
 from tests.operating.units import unit
 from tests.packages.support import PLAIN, TOOLS, attempt, commands_of, run
 
-pytestmark = [pytest.mark.timing, pytest.mark.live, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.live, pytest.mark.timeout(600)]
 
 DECLARED = """
 [cluster]
@@ -21,7 +21,9 @@ name = "shop"
 [daemon]
 state_dir = "/var/lib/vsync/node"
 [timing]
-keep_ms = 11000
+token_ms = 3000
+lease_ms = 6000
+keep_ms = 31000
 """
 OPTIONS = {"delta": "vsync_options=\"['--no-vote']\""}
 
@@ -96,7 +98,7 @@ def site(tool, tmp_path_factory):
 def test_the_first_run_forms_one_cluster(site):
     site.assert_one_cluster()
     for host in site.hosts.values():
-        assert json.loads(host("vsync config show --json"))["settings"]["timing.keep_ms"] == 11000
+        assert json.loads(host("vsync config show --json"))["settings"]["timing.keep_ms"] == 31000
         assert host("systemctl is-enabled vsyncd; stat -c '%U %a' /etc/vsync/join.secret") == "enabled\nroot 600"
         assert host("find /var/lib/vsync ! -user vsync") == ""
         assert site.secret not in host("journalctl")

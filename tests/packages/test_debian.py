@@ -86,7 +86,6 @@ def test_the_demo(root):
     run_demo(root / "usr/bin/vsync", PLAIN | {"PYTHONPATH": str(root / LIBRARY)})
 
 
-@pytest.mark.timing
 def test_init_and_join_with_the_libraries_of_debian(root):
     run_init_and_join(root / "usr/bin/vsync", PLAIN | {"PYTHONPATH": str(root / LIBRARY)})
 

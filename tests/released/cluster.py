@@ -20,7 +20,7 @@ from typing import Any, NamedTuple
 import pytest
 
 import vsync
-from tests.timers import timers_ms
+from tests.timers import CALM_MS, timers_ms
 from tests.waiting import until
 from vsync.client.client import connect
 from vsync.config.new_cluster import declaration
@@ -98,8 +98,8 @@ class Cluster:
     """Three nodes in a temporary folder; ``with`` ends what runs and removes it.
 
     ``part``: the folder within the release that has the cluster's files, if it is not the release's own.
-    ``states``: start from the stored state directories. These also have the timers, so the test needs the mark
-    ``timing``. Without them, the cluster has the timers of ``tests/timers.py``.
+    ``states``: start from the stored state directories. These also have the timers, until ``calm_down``.
+    Without them, the cluster has the timers of ``tests/timers.py``.
     """
 
     def __init__(self, release: Path, states: bool = True, part: str = "") -> None:
@@ -155,14 +155,6 @@ class Cluster:
         process.terminate()
         assert process.wait(LIMIT_S) == 0, self.logs()
 
-    def crash(self) -> None:
-        """Kill all nodes. They stand still first, so that none sees another one die."""
-        for number in (signal.SIGSTOP, signal.SIGKILL):
-            for process in self._processes.values():
-                process.send_signal(number)
-        while self._processes:
-            self._processes.popitem()[1].wait()
-
     @contextlib.contextmanager
     def paused(self, name: str) -> Iterator[None]:
         """A node stands still inside the block."""
@@ -196,6 +188,12 @@ class Cluster:
         except AssertionError as error:
             raise AssertionError(f"{error}\n{self.logs()}") from None
 
+    def calm_down(self, names: str = NAMES) -> None:
+        """Wait until ``names`` are together, and then replace the stored timers."""
+        self.together(names)
+        raise_timers(self.url(names[0]))
+        self.together(names)
+
     def logs(self) -> str:
         """The ends of the nodes' logs, and the exit codes: a killed node logs as little as a slow one."""
         codes = {name: process.poll() for name, process in self._processes.items()}
@@ -210,6 +208,14 @@ class Cluster:
             process.kill()
             process.wait()
         shutil.rmtree(self.folder)
+
+
+def raise_timers(url: str) -> None:
+    """Give a stored cluster the calm token timeout and lease. Tests check its keep time, so that stays."""
+    with vsync.connect(url) as client:
+        stored = client.settings()["settings"]
+        calm = {f"timing.{key}": value for key, value in CALM_MS.items()}
+        client.change_settings({key: max(value, stored[key]) for key, value in calm.items()}, timeout=90)
 
 
 def check_logs(folder: Path) -> None:

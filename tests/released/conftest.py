@@ -3,7 +3,8 @@
 Each release has a folder here, named by its commit. All keys are throw-away test data. Only the last one has::
 
     *.whl                       the release itself, by ``pip wheel --no-deps .``
-    documented.json             the names, commands, flags, settings and metrics of its ``docs/reference/``
+    documented.json             the names, commands, flags, settings and metrics of its ``docs/reference/``,
+                                and the fields of ``--json``
     examples/                   the Python blocks of its user manual and its docstrings, with their output
 
 The folders up to 62f31b4c have this stored data::
@@ -64,14 +65,24 @@ and a tail; ``tests/released/unsettled_snapshot.py`` has made it, and has printe
 
 ``recordings/roll-call.rec`` is a flight recording from the simulator of 62f31b4c.
 
-No folder has a sample of ``facts.db`` or ``states.db``, of the file ``stores``, or of a backup with facts yet. Kill
-the nodes for those files: a graceful stop leaves no ``facts.db-wal``, and a saved table would take the place of the
-facts.
+4bfd287e has the stores ``facts.db`` and ``states.db``. They are large, so its nodes are in archives.
+``tests/released/samples_of_0_7_0.py`` has their contents::
+
+    killed.tar.xz               p, q and r after ``kill -9``, with files ``*.db-wal``; r lacks the last writes
+    stopped.tar.xz              the same nodes after more writes and a graceful stop; p and q have a saved table
+    upgraded.tar.xz             the nodes of 0a57a15a, after the release has imported their dictionary
+    restored.tar.xz             a node of ``vsync restore`` whose loss has not been accepted
+    embedded.tar.xz             a single embedded node, with ``[states]`` in its configuration
+    cluster.backup              a backup with facts; ``exports.tar.xz`` has two states from the same time
+    *.key, join.secret          the client keys of two users, a revoked one, and the join secret
+    locks.record, flight.record a lock recording with all recipes, and a flight recording
+    stored.json                 the values that the cluster has chosen, such as fencing tokens
 
 To add a release, store samples of its new formats with its own programs, and append it to ``VERSIONS`` in
-``cluster.py``. Run the scripts with ``python -P -m``, with the release's package in ``PYTHONPATH`` and its programs
-in ``PATH``. Delete the wheel, ``documented.json`` and ``examples/`` of its predecessor. Stored data never changes,
-because users have the same data on their disks.
+``cluster.py``. Kill the nodes for one sample, because a graceful stop leaves no ``*.db-wal``. Run the scripts with
+``python -P -m``, with the release's package in ``PYTHONPATH`` and its programs in ``PATH``. Delete the wheel,
+``documented.json`` and ``examples/`` of its predecessor. Stored data never changes, because users have the same
+data on their disks.
 """
 
 from __future__ import annotations

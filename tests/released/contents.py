@@ -16,7 +16,6 @@ import tomllib
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
-from unittest import mock
 
 from dlm.table.copies.recording import Replay, read
 from dlm.table.copies.stored_facts import STORE, load_names, load_spaces
@@ -28,16 +27,10 @@ from vsync.cluster.keystore.backup import read_backup
 from vsync.cluster.keystore.folder import Folder
 from vsync.cluster.keystore.wishes import Wishes
 from vsync.cluster.seeds.disk import Disk
-from vsync.replicas.importing import Source
 from vsync.replicas.importing import read as read_snapshot
 from vsync.ring.state_record import StateRecord
 from vsync.runtime.storage.state_directory import StateDirectory
 from vsync.types.views import ClusterConfig, Peer
-
-SNAPSHOTS = {
-    "dict": "sample/dict",
-    "log": "sample/log",
-}  #: the names of the states, by the beginning of a file name
 
 
 def contents(release: Path) -> dict[str, Any]:
@@ -73,21 +66,19 @@ def read_state_directory(state: Path, cluster: str, node: int) -> dict[str, Any]
         # Opening a directory writes to it.
         directory = StateDirectory(shutil.copytree(state, Path(temporary) / "state"), cluster, node)
         try:
-            with mock.patch("os.getpgid"):  # or the result would depend on which pids exist on this machine
-                replicas = directory.former_replicas()
             copy = directory.open_store(STORE)
             return {
                 "record": StateRecord.decode(directory.record),
                 "keep": directory.former_keep(),
-                "replicas": replicas,
+                "replicas": directory.former_replicas(),
                 "key_store": Folder(state).read(),
-                "facts": {"stamp": copy.stamp, **_facts_in(copy.rows)},
+                "facts": {"stamp": copy.stamp, **facts_in(copy.rows)},
             }
         finally:
             directory.close()
 
 
-def _facts_in(rows: Mapping[bytes, bytes]) -> dict[str, Any]:
+def facts_in(rows: Mapping[bytes, bytes]) -> dict[str, Any]:
     """Build a table from the rows, as a node does after a crash of all nodes."""
     table = Table(1)
     load_spaces(table, rows, Configured(ClusterConfig("released", 1, (Peer(1, "a", ("127.0.0.1:1",)),))))
@@ -100,10 +91,9 @@ def _facts_in(rows: Mapping[bytes, bytes]) -> dict[str, Any]:
 
 
 def _read_snapshot(path: Path) -> dict[str, Any]:
-    (number,) = Source(path, SNAPSHOTS[path.name.partition("-")[0]], 0).ids
     file = read_snapshot(str(path), with_state=True)
     assert file is not None
-    return {"contents": {"condition": "USED" if file.is_used else "GOOD", **file._asdict()}, "id": number}
+    return {"contents": {"condition": "USED" if file.is_used else "GOOD", **file._asdict()}}
 
 
 def _final_value_blocks(recording: Path) -> dict[str, bytes]:

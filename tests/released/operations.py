@@ -4,7 +4,6 @@ It holds locks at the node with the URL ``HERE``, and has their rivals and partn
 """
 
 import sys
-import tempfile
 
 import dlm
 import vsync
@@ -64,20 +63,13 @@ with dlm.connect(here, name="holder") as holder, dlm.connect(there) as operator:
         with operator.lock(space, dlm.Mode.PR, timeout=LIMIT_S), holder.lock(space, dlm.Mode.PR, timeout=LIMIT_S):
             pass
 
-with vsync.connect(here) as first, vsync.connect(there) as second, tempfile.TemporaryDirectory() as folder:
-    with first.join(space) as sender, second.join(space) as receiver:
-        sender.send(bytes(1 << 20), order="safe", wait=True)
-        while not isinstance(event := receiver.receive(LIMIT_S), vsync.Message):
-            pass
-        assert (event.sender, event.data) == (sender.me, bytes(1 << 20))
-
-    if vsync.__version__ == "0.6.0":  # a later library has states only when all nodes are upgraded
-        name, snapshot = f"{space}/dict", f"{folder}/snapshot"
-        with vsync.ReplicatedDict(first, name, snapshot=snapshot) as mine:
-            mine.update({"a": 1, "b": 2}, timeout=LIMIT_S)
-            with vsync.ReplicatedDict(second, name) as theirs:
-                theirs.set("c", 3, timeout=LIMIT_S)
-            assert mine.copy(timeout=LIMIT_S) == {"a": 1, "b": 2, "c": 3}
-            generation = mine.generation
-        with vsync.ReplicatedDict(first, name, snapshot=snapshot) as mine:
-            assert (mine.copy(timeout=LIMIT_S), mine.generation) == ({"a": 1, "b": 2, "c": 3}, generation)
+with (
+    vsync.connect(here) as first,
+    vsync.connect(there) as second,
+    first.join(space) as sender,
+    second.join(space) as receiver,
+):
+    sender.send(bytes(1 << 20), order="safe", wait=True)
+    while not isinstance(event := receiver.receive(LIMIT_S), vsync.Message):
+        pass
+    assert (event.sender, event.data) == (sender.me, bytes(1 << 20))

@@ -2,6 +2,8 @@
 
 from contextlib import closing, contextmanager
 
+import pytest
+
 import dlm
 import vsync
 from tests.released.cluster import LIMIT_S
@@ -29,3 +31,21 @@ def check_kept(locks, stored):
         found = locks.show(name, fresh=True).holders
         assert sorted((each.program, each.mode.name, each.fence) for each in found if each.kept) == holders
         assert locks.try_lock(name) is None
+
+
+def check_snapshots(hosts):
+    """No file is imported by itself. A resume takes the newest one, also if the member with the older one asks."""
+    snapshots = hosts.folder / "snapshots"
+    with (
+        vsync.connect(hosts.url("p")) as p,
+        vsync.connect(hosts.url("q")) as q,
+        vsync.ReplicatedDict(p, "sample/dict", snapshot=snapshots / "dict-p") as older,
+        vsync.ReplicatedDict(q, "sample/dict", snapshot=snapshots / "dict-q") as newest,
+    ):
+        for each in (older, newest):
+            with pytest.raises(vsync.StateLost):
+                each.copy(timeout=LIMIT_S)
+        older.resume(LIMIT_S)
+        assert older.copy(timeout=LIMIT_S) == ENTRIES
+        until(lambda: newest.current, "the resumed state at the other member")
+        assert newest.copy(timeout=LIMIT_S) == ENTRIES

@@ -10,13 +10,15 @@ import re
 import shutil
 import subprocess
 import sys
+import tarfile
 import threading
+from collections.abc import Sequence
 from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
 
 from tests.managed.hosts import Hosts
-from tests.released.cluster import with_addresses
+from tests.released.cluster import raise_timers, with_addresses
 from tests.waiting import until
 from vsync.cluster.keystore.folder import Folder
 from vsync.cluster.keystore.invitation import Invitation
@@ -29,13 +31,27 @@ CALENDAR = "import os, time\ntime.time = lambda: os.stat(__file__).st_mtime\n"
 DEFAULT_DATE = datetime(2027, 1, 2, tzinfo=UTC)  #: every stored invitation is valid on this day
 
 
+def unpack(release: Path, part: str, folder: Path) -> None:
+    """Extract an archive of a release, beside its keys, its join secret and its backup."""
+    with tarfile.open(release / f"{part}.tar.xz") as archive:
+        for member in archive:
+            if member.isfile():
+                (folder / member.name).parent.mkdir(parents=True, exist_ok=True)
+                (folder / member.name).write_bytes(archive.extractfile(member).read())
+    for file in (*release.glob("*.key"), release / "join.secret", release / "cluster.backup"):
+        shutil.copyfile(file, folder / file.name)
+
+
 class StoredHosts(Hosts):
     """A copy of the stored nodes. It has a loopback address of its own, because the stored ports may be in use."""
 
     def __init__(self, release: Path, part: str = "managed") -> None:
         super().__init__()
         self.host = "127.{}.{}.{}".format(*random.SystemRandom().choices(range(1, 10), k=3))
-        shutil.copytree(release / part, self.folder, dirs_exist_ok=True)
+        if (release / part).is_dir():
+            shutil.copytree(release / part, self.folder, dirs_exist_ok=True)
+        else:
+            unpack(release, part, self.folder)
         for name in ("single", "lone"):
             if (release / name).exists():
                 shutil.copytree(release / name, self.folder / name)
@@ -66,6 +82,12 @@ class StoredHosts(Hosts):
         daemon = subprocess.Popen(command, env=self.env, stdin=subprocess.DEVNULL, preexec_fn=die_with_parent())
         threading.Thread(target=daemon.wait, daemon=True).start()
         until(lambda: self.pid(name), f"the start of {name}")
+
+    def calm_down(self, names: Sequence[str]) -> None:
+        """Wait until these nodes are together, and then replace the stored timers."""
+        self.together(names)
+        raise_timers(self.url(names[0]))
+        self.together(names)
 
     def start_standby(self) -> None:
         """States are stored only once all nodes have been in one view. The voters are running."""

@@ -9,7 +9,7 @@ import pytest
 from tests.released.cluster import NAMES, Cluster, Package
 from tests.waiting import until
 
-pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing]
+pytestmark = pytest.mark.live
 
 
 @pytest.mark.parametrize("daemons_are_old", [False, True])

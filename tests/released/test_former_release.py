@@ -7,32 +7,29 @@ import sys
 import pytest
 
 from tests.lab.ring.simulator.former_release import FormerCore
-from tests.released.cluster import LIMIT_S
-from vsync.wire.versions import CLAIMS_ASIDE
+from tests.released.cluster import LAST, LIMIT_S, version_of
+from vsync.wire.versions import RELEASE_ASIDE
 
-#: Prints what a node in the wheel's own simulator says about itself.
+#: Prints what a node of the wheel says about itself.
 #: Its arguments: the quorum policy, the keep time, and whether it has locks.
 INTRODUCE = """
 import json, sys
 from dataclasses import replace
 from dlm.node.service import DlmService
 from vsync.core.core import Core
-from vsync.testing import SimCluster, quiet
-from vsync.timing import Timing
+from vsync.types.timing import Timing
+from vsync.types.views import ClusterConfig, Peer
 
 policy, keep, has_locks = json.loads(sys.argv[1])
-
-def core(config, incarnation, services, *more):
-    config = replace(config, quorum=replace(config.quorum, policy=policy, unsafe=policy == "none"))
-    return Core(config, incarnation, [DlmService(config)] if has_locks else [], *more)
-
-with SimCluster(options=quiet(1, 1, replace(Timing(), keep=keep)), core_factory=core) as cluster:
-    cluster.advance(2)
-    node = cluster[1].core
-    print(json.dumps([node.engine.info.wire_min, node.engine.info.wire_max, *node.view.entries[1].announcements]))
+config = ClusterConfig("test", 1, (Peer(1, "a", ("127.0.0.1:1",)),), replace(Timing(), keep=keep))
+config = replace(config, quorum=replace(config.quorum, policy=policy, unsafe=policy == "none"))
+node = Core(config, 1, [DlmService(config)] if has_locks else [], None)
+node.start(1)
+announced = [(key, value.hex()) for service in node.services for key, value in service.asides(()).items()]
+print(json.dumps([node.engine.info.wire_min, node.engine.info.wire_max, announced]))
 """
-#: That release sends these keys, but reads none of them.
-UNREAD = {0xC01, 0xD01, 0x1401, 0x102, 0x302, 0x403, 0x503, 0x703}
+#: That release sends these keys too, but the current code has no use for them.
+UNREAD = {0x801, 0x202, 0x402}
 
 
 @pytest.mark.parametrize(
@@ -44,7 +41,8 @@ def test_every_configuration_has_the_versions_and_the_key_that_admit_a_node(old,
     command = [sys.executable, "-P", "-c", INTRODUCE, json.dumps(configuration)]
     done = subprocess.run(command, env=old.env, capture_output=True, text=True, timeout=LIMIT_S)
     assert done.returncode == 0, done.stderr
-    wire_min, wire_max, *keys = json.loads(done.stdout)
+    wire_min, wire_max, announced = json.loads(done.stdout)
+    keys = dict(announced)
     assert (wire_min, wire_max) == (FormerCore.wire_min, FormerCore.wire_max)
-    assert CLAIMS_ASIDE in keys
+    assert (FormerCore.version, FormerCore.release.hex()) == (version_of(LAST), keys[RELEASE_ASIDE])
     assert {key for key in keys if key > 0xFF} - UNREAD <= FormerCore.commit_keys

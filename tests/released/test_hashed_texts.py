@@ -11,7 +11,6 @@ import importlib
 import inspect
 import shutil
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 
@@ -23,7 +22,6 @@ from vsync.cluster.keystore.folder import Folder
 from vsync.cluster.management.certificates import invitation_secret, member_secret, pin_of
 from vsync.ipc.remote.key_list import read_key_list
 from vsync.quorum.policy import _name as cluster_id
-from vsync.replicas.importing import _marks
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.udp_encryption import _aead
 from vsync.transport.zmq_auth import Curve
@@ -32,7 +30,6 @@ from vsync.wire.frames import cluster_tag
 
 KEY = ClusterKey(bytes(range(32)))
 STORED = Folder(Path(__file__).with_name("68a3f4d") / "managed/p/state")
-BATCH = (1, 1), "4.1", (4, 1, 1), b"", 0, 0, [b""], 0
 DERIVED = {
     "cluster tag": (lambda: cluster_tag("released"), 9754635734458726494),
     "cluster id": (lambda: cluster_id(RingId(4, 1), [2, 1]), 7064802203887588089),
@@ -48,10 +45,6 @@ DERIVED = {
     "node list": (lambda: STORED.read().node_list.digest.hex(), "6aa0156f0512a1c2"),
     "key store": (lambda: STORED.read().store.digest.hex(), "6e6e8987d919f7a18ff648e0ef5328de"),
     "ticket of a kept lock": (lambda: ticket_of(bytes(16)).hex(), "374708fff7719dd5979ec875d56cd228"),
-    "mark of a replica": (
-        lambda: _marks(SimpleNamespace(mark=b"mark", verdicts=(0, 0, b""), tail=[BATCH]))[1].hex(),
-        "cd2b0177916485d18b1b4498433d5f47",
-    ),
     "group of a recipe": (lambda: group_of("jobs", "kind", b"a \xff"), "dlm:jobs:kind:a \\xff"),
     "group of a long name": (
         lambda: group_of("jobs", "kind", b"n" * 300),

@@ -29,7 +29,7 @@ from tests.released.stored_hosts import StoredHosts
 from tests.waiting import until
 from vsync.cluster.seeds.disk import Disk
 
-pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing]  # the timers are the stored ones
+pytestmark = pytest.mark.live
 
 BACKUP_KEEP_MS = 9000
 
@@ -121,7 +121,7 @@ def stored(release: Path) -> Iterator[StoredHosts]:
         hosts.set_date(known.expiry - timedelta(days=1))
         for node in known.nodes:
             hosts.start(node)
-        hosts.together(known.nodes)
+        hosts.calm_down(known.nodes)
         yield hosts
         hosts.check_logs()
 
@@ -168,7 +168,7 @@ def test_the_stored_record_of_the_only_copy_at_a_moved_node_bars_an_empty_state(
     with StoredHosts(release) as hosts:
         for node in NODES:
             hosts.start(node)
-        hosts.together(NODES)
+        hosts.calm_down(NODES)
         with vsync.connect(hosts.url("p")) as client:
             with vsync.ReplicatedDict(client, "sample/new") as new:
                 new.set("key", 1, timeout=LIMIT_S)
@@ -204,6 +204,7 @@ def test_a_node_that_was_removed_after_its_crash_learns_of_that(stored: StoredHo
 def test_the_stored_backup_restores_settings_and_client_keys(release: Path) -> None:
     with StoredHosts(release) as hosts:
         hosts("t", "restore", hosts.backup(), "--yes", "--address", f"{hosts.host}:{RESTORED_AT}")
+        hosts.calm_down("t")
         known = KNOWN[release.name]
         check_settings_and_client_keys(hosts, "t", known._replace(keep_ms=known.backup_keep_ms))
 
@@ -268,7 +269,7 @@ def test_a_cluster_that_took_a_text_literally_still_admits_its_hosts(release: Pa
     with StoredHosts(release, "literal") as hosts:
         hosts.env["VSYNC_SECRET"] = text
         hosts.start(name)
-        hosts.together([name])
+        hosts.calm_down([name])
         seeds = "--seeds", f"{hosts.host}:{port}"
         hosts("t", "up", "--address", f"{hosts.host}:{NEWCOMER_AT}", *seeds, "--expect", "1", "--wait", "90s")
         hosts.together([name, "t"])

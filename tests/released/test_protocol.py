@@ -27,7 +27,6 @@ OTHERS = {
     "dlm.protocol.keep_secrets:SECRET_BYTES": (16, "any node must recognize the secret that resumes a kept lock"),
     "dlm.protocol.modes:PARTY": (0x100000, LOCK_FIELD),
     "dlm.protocol.modes:PERMIT": (0x80000, LOCK_FIELD),
-    "dlm.node.service:RULES_ASIDE": (0x801, TOKEN_KEY),
     "dlm.protocol.passage:ARRIVAL.format": (">I?", BARRIER),
     "dlm.protocol.passage:GATE": (b"/barrier", "the parties of all releases meet at this name"),
     "dlm.protocol.passage:LAST_GENERATION": ((1 << 64) - 1, BARRIER),
@@ -73,7 +72,6 @@ OTHERS = {
     "vsync.ring.membership.interrupted:MAX_NOT_RECOVERED": (16, "the quorum relies on what others remember"),
     "vsync.ring.membership.interrupted:MAX_PENDING": (16, "the quorum relies on what others remember"),
     "vsync.ring.ordering.window:MAX_OUTSTANDING": (2048, "a node drops packets that are much further ahead"),
-    "vsync.services.groups.epochs:VOIDS": (16, "all members must remember the same void rings"),
     "vsync.services.states.catalog:PASTS_KEPT": (10_000, CATALOG),
     "vsync.services.states.catalog:TAIL_BYTES": (16 << 10, CATALOG),
     "vsync.services.states.catalog:WRITERS_KEPT": (256, CATALOG),
@@ -89,8 +87,8 @@ OTHERS = {
         "nodes and members recognize the member of a state by it",
     ),
     "vsync.types.views:REPLICA_DATA": (b"vsync replica 1", "nodes recognize a replica of 0.6.0 by it"),
-    "vsync.wire.versions:CLAIMS_ASIDE": (0x402, TOKEN_KEY),
     "vsync.quorum.default_settings:FILE_DEFAULTS": (0xB03, TOKEN_KEY),
+    "vsync.services.groups.messages:RESTARTS_ASIDE": (0x202, TOKEN_KEY),
     "vsync.wire.versions:RELEASE_ASIDE": (0xA03, TOKEN_KEY),
 }
 UPGRADE = (

@@ -12,7 +12,7 @@ import vsync
 from tests.released.cluster import COMPLETE, LIMIT_S, SIXTH, Cluster, Package, has_operator_rights, later_releases
 from tests.waiting import until
 
-pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing]
+pytestmark = pytest.mark.live
 
 #: The last fencing token that each stored cluster issued, and its keep time.
 STORED_FENCE = {
@@ -44,6 +44,7 @@ def test_stored_keys_serve_clients_of_both_releases(
             settings = session.settings()["settings"]
         assert settings["timing.lease_ms"] == STORED_LEASE_MS.get(release.name, 3000)
         assert settings.get("timing.keep_ms", 0) == STORED_KEEP_MS[release.name]
+        cluster.calm_down("ab")
         fences = [STORED_FENCE[release.name]]
         for client in (old, today):
             for url in (cluster.remote_url(), cluster.url("b")):
@@ -69,7 +70,7 @@ def test_the_stored_word_stays_in_force(release: Path, today: Package) -> None:
 
         for name in "xy":
             cluster.start(name, today)
-        cluster.together("xy")
+        cluster.calm_down("xy")
         with dlm.connect(cluster.url("y")) as locks, locks.lock("x", timeout=LIMIT_S) as held:
             assert held.valid
         cluster.start("z", today)

@@ -7,11 +7,10 @@ import pytest
 
 import vsync
 from tests.released.cluster import LIMIT_S, Cluster, saving_releases
-from tests.released.obstacles import waits
-from tests.released.saved_tables import ENTRIES, check_kept, continued
+from tests.released.saved_tables import check_kept, check_snapshots, continued
 from tests.released.stored_hosts import StoredHosts
 
-pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing, saving_releases]  # the timers are stored
+pytestmark = [pytest.mark.live, saving_releases]
 
 
 class Stored(NamedTuple):
@@ -55,7 +54,7 @@ def managed(release):
     with StoredHosts(release) as hosts:
         for node in "pq":
             hosts.start(node)
-        hosts.together("pq")
+        hosts.calm_down("pq")
         hosts.start("r")
         hosts.together("pqr")
         yield hosts
@@ -95,7 +94,7 @@ def test_the_table_of_a_static_cluster_has_its_record_and_its_lockspaces(release
     with Cluster(release) as cluster:
         for node in "ab":
             cluster.start(node, today)
-        cluster.together("ab")
+        cluster.calm_down("ab")
         with continued(cluster.url("a"), {"sample/pin": f"ran {stored.static_period} at node b"}) as locks:
             assert sorted(space.name for space in locks.spaces()) == ["default", "second"]
         assert "state_repaired" not in cluster.logs()
@@ -104,26 +103,16 @@ def test_the_table_of_a_static_cluster_has_its_record_and_its_lockspaces(release
 def test_the_table_of_a_single_node_has_its_record_and_its_fencing_tokens(release, stored):
     with StoredHosts(release) as hosts:
         hosts.start("single")
-        hosts.together(["single"])
+        hosts.calm_down(["single"])
         records = {"sample/nightly": f"ran {stored.single_period} at node s"}
         with continued(hosts.url("single"), records) as locks, locks.lock("sample/new", timeout=LIMIT_S) as held:
             assert held.fence > stored.single_fence
         hosts.check_logs()
 
 
-def test_an_older_snapshot_waits_for_the_newest_one(managed):
-    """Only the files ``replicas`` of the nodes say that there is a newer one."""
+def test_the_newest_snapshot_continues_after_a_resume(managed):
     managed.start_standby()
-    snapshots = managed.folder / "snapshots"
-    with (
-        vsync.connect(managed.url("p")) as p,
-        vsync.connect(managed.url("q")) as q,
-        vsync.ReplicatedDict(p, "sample/dict", snapshot=snapshots / "dict-p") as older,
-    ):
-        waits(older.copy, "the newest snapshot file")
-        with vsync.ReplicatedDict(q, "sample/dict", snapshot=snapshots / "dict-q") as newest:
-            for each in (newest, older):
-                assert each.copy(timeout=LIMIT_S) == ENTRIES
+    check_snapshots(managed)
 
 
 def test_a_snapshot_remembers_the_version_of_its_writes(managed):
@@ -135,7 +124,7 @@ def test_a_snapshot_remembers_the_version_of_its_writes(managed):
         with pytest.raises(vsync.OutdatedMember), vsync.Replica(client, "sample/log", version=1, **options) as log:
             log.sync(timeout=LIMIT_S)
         with vsync.Replica(client, "sample/log", version=2, **options) as log:
-            log.sync(timeout=LIMIT_S)
+            log.resume(LIMIT_S)
             assert loaded == [b"one,two"]
         del options["snapshot"]
         with pytest.raises(vsync.OutdatedMember), vsync.Replica(client, "sample/log", version=1, **options) as log:

@@ -10,7 +10,7 @@ from tests.in_loop import in_loop
 from tests.released.cluster import LIMIT_S, SIXTH, for_releases
 from tests.released.stored_hosts import StoredHosts
 
-pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing, for_releases(SIXTH)]  # the timers are stored
+pytestmark = [pytest.mark.live, for_releases(SIXTH)]
 
 #: The overdue locks of the node ``gone``: the lockspace, the name, the fencing token and the secret.
 OVERDUE = [
@@ -27,7 +27,7 @@ def hosts(release):
     with StoredHosts(release) as hosts:
         for node in "pq":
             hosts.start(node)
-        hosts.together("pq")
+        hosts.calm_down("pq")
         with dlm.connect(hosts.url("p")) as locks:
             locks.acquire("sample/new", timeout=LIMIT_S).release(wait=True)
         yield hosts
@@ -63,6 +63,8 @@ def test_a_directory_of_snapshots_continues_with_the_newest_file_of_each_state(h
     directory = hosts.folder / "snapshots/workers"
     with vsync.connect(hosts.url("p")) as client:
         with vsync.ReplicatedDict(client, "sample/größe", snapshot=directory) as shared:
+            shared.resume(LIMIT_S)
             assert shared.copy(timeout=LIMIT_S) == {"last": 2}
         with vsync.ReplicatedDict(client, "sample/other", snapshot=directory) as shared:
+            shared.resume(LIMIT_S)
             assert shared.copy(timeout=LIMIT_S) == {"other": True}

@@ -13,22 +13,11 @@ from pathlib import Path
 import pytest
 
 from tests.released.cluster import FIFTH, LAST, LIMIT_S, RELEASES, SIXTH, for_releases
+from tests.released.shared_settings import shared_settings
 
 ROOT = Path(__file__).parents[2]
 CONFIG_MAP = re.compile(r"(?m)^( +)\S+\.toml: \|\n((?:\1 .*\n|\n)+)")
-READ = """
-import json, sys
-from vsync.config.file import load
-from vsync.config.plugins import load_services
-
-file = load(sys.argv[1], 1, state_dir=sys.argv[2])
-cluster = file.cluster
-assert load_services(cluster)  # they check their own tables
-nodes = [(peer.node, peer.name, peer.addresses, peer.votes) for peer in cluster.peers]
-tables = {name: table for name, table in cluster.sections.items() if name != "remote"}
-found = {"name": cluster.cluster, "transport": file.transport.kind, "nodes": nodes, "tables": tables}
-print(json.dumps(found | cluster._settings.by_key()))
-"""
+READ = Path(__file__).with_name("shared_settings.py")
 
 
 def configurations(*directories):
@@ -75,7 +64,9 @@ def read(tmp_path):
 
     def read(package, text):
         (tmp_path / "vsyncd.toml").write_text(text.replace("/etc/vsync-keys/", ""))
-        command = [sys.executable, "-P", "-c", READ, tmp_path / "vsyncd.toml", tmp_path / "state"]
+        if package.modules is None:
+            return json.loads(shared_settings(str(tmp_path / "vsyncd.toml")))
+        command = [sys.executable, "-P", READ, tmp_path / "vsyncd.toml"]
         done = subprocess.run(command, env=package.env, capture_output=True, text=True, timeout=LIMIT_S)
         if done.returncode:
             raise ValueError(done.stderr)
@@ -91,7 +82,8 @@ def test_the_files_are_found():
 @pytest.mark.parametrize("name", sorted(CURRENT))
 def test_the_last_release_reads_the_file_and_no_setting_changes(name, read, old, today):
     during = read(old, CURRENT[name])
-    before = read(old, RELEASED[name]) if name in RELEASED else during
+    is_changed = RELEASED.get(name, CURRENT[name]) != CURRENT[name]
+    before = read(old, RELEASED[name]) if is_changed else during
     after = read(today, CURRENT[name])
     assert during == before
     assert after.items() >= before.items()

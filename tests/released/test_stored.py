@@ -12,10 +12,11 @@ import pytest
 
 import dlm
 import vsync
+import vsync.daemon
 from dlm.table.copies.saved_table import SavedTable
 from dlm.table.messages import key_of
 from dlm.table.table import Table
-from tests.live.facts import add
+from tests.lab.ring.simulator.cluster import SimCluster
 from tests.released.cluster import (
     FIFTH,
     LIMIT_S,
@@ -27,11 +28,12 @@ from tests.released.cluster import (
     for_releases,
     version_of,
 )
-from tests.released.contents import contents, differences, read_state_directory
+from tests.released.contents import contents, differences
 from tests.released.facts import facts
-from tests.timers import LiveCluster
+from tests.vsync.recorders import Recorders
 from vsync.core import flight_recorder
 from vsync.core.saved_state import stamp_and_content
+from vsync.errors import RecordingError
 from vsync.testing import replay
 
 #: The position that ``locks.table`` shows, if the table is empty at the end. Two kept locks are parked there.
@@ -48,21 +50,18 @@ def test_every_field_of_the_state_record_is_read(release: Path) -> None:
 @for_releases(*RELEASES[3:7])
 def test_everything_in_the_binary_files_is_read(release: Path) -> None:
     """State records, key stores, replica records, the backup, records of periodic jobs, seeds and snapshots."""
-    assert list(differences(json.loads((release / "contents.json").read_text()), contents(release))) == []
+    stored = json.loads((release / "contents.json").read_text())
+    for directory in (each for path, each in stored.items() if path.endswith("state")):
+        directory["replicas"] = names_of_states(directory["replicas"])
+    for snapshot in (each for path, each in stored.items() if "/snapshots/" in path):
+        del snapshot["id"]  # it named the file to the nodes, and is no part of the state
+    assert list(differences(stored, contents(release))) == []
 
 
-@pytest.mark.live
-@pytest.mark.long
-def test_the_contents_of_a_state_directory_include_its_facts() -> None:
-    """So the sample of the next release pins their format."""
-    with LiveCluster(1) as cluster, dlm.connect(cluster["a"].url) as locks:
-        locks.create_space("vault", permissions=0o640)
-        assert add(locks) == 1
-        cluster.kill("a")
-        found = read_state_directory(cluster.folder / "a", cluster.name, 1)["facts"]
-    assert found["stamp"].is_binding
-    assert found["spaces"]["vault"]["permissions"] == 0o640
-    assert [value for _, value in found["pins"].values()] == [b"1"]
+def names_of_states(replicas: dict | None) -> list[str]:
+    """Of the file ``replicas``, nodes need only the names, so that none of these states begins empty unnoticed."""
+    rows = [row for key in ("expected", "records", "files") for row in (replicas or {}).get(key, ())]
+    return sorted({row["group"] if isinstance(row, dict) else row[0] for row in rows} - {""})
 
 
 @for_releases(*RELEASES[3:7])
@@ -89,8 +88,6 @@ def running(release: Path, today: Package) -> Iterator[Cluster]:
 
 
 @pytest.mark.live
-@pytest.mark.long
-@pytest.mark.timing
 def test_a_cluster_goes_on_from_its_state_directories(release: Path, running: Cluster) -> None:
     """With the votes and in the chain of views that are on its disks; it does not begin anew."""
     known = json.loads((release / "facts.json").read_text())
@@ -102,6 +99,7 @@ def test_a_cluster_goes_on_from_its_state_directories(release: Path, running: Cl
         assert status["services"]["nodes"]["version"] == before["roster"]["version"]
         assert status["view"]["seq"] > before["ring_seq"]
         assert int(status["quorum"]["lineage"], 16) == before["lineage"]
+    running.calm_down()
     with vsync.connect(running.url("a")) as session:
         assert Path(session.record()["path"]).is_file()
     fences = []
@@ -113,15 +111,15 @@ def test_a_cluster_goes_on_from_its_state_directories(release: Path, running: Cl
 
 @pytest.mark.parametrize("second_key", ["next_key", "previous_key"])  # a file may have only one of them
 def test_every_key_of_the_configuration_is_known(
-    release: Path, today: Package, tmp_path: Path, second_key: str
+    release: Path, tmp_path: Path, second_key: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Also those of services: a daemon refuses what it does not know."""
     config = tmp_path / "every-key.toml"
     config.write_text((release / config.name).read_text().replace("next_key", second_key))
     for key in (*release.glob("*.key"), *release.glob("*.keys")):
         Path(shutil.copy(key, tmp_path)).chmod(0o600)
-    done = today.run("vsyncd", "--check-config", "--config", config)
-    assert f"{config}: good" in done.stdout, done.stderr
+    assert not vsync.daemon.main(["--check-config", "--config", str(config)])
+    assert f"{config}: good" in capsys.readouterr().out
 
 
 @for_releases(FIFTH)
@@ -170,7 +168,16 @@ def cells(table: str) -> list[dict[str, str]]:
     ]
 
 
-def test_a_replay_that_differs_names_the_release_that_replays_the_file(monkeypatch, capsys) -> None:
+def test_a_recording_of_another_engine_names_the_release_that_replays_it() -> None:
+    with pytest.raises(RecordingError, match=f"vsync {version_of(SIXTH)} can"):
+        replay.replay_files([str(ROLL_CALL)], 60)
+
+
+def test_a_replay_that_differs_names_the_release_that_replays_the_file(monkeypatch, capsys, tmp_path) -> None:
+    recorders = Recorders()
+    with SimCluster(n=2, seed=1, core_factory=recorders) as cluster:
+        cluster.settle()
+    (tmp_path / "former.rec").write_bytes(b"".join(recorders.made[0].take().chunks(version="0.0.7")))
     monkeypatch.setattr(flight_recorder, "digest", lambda outputs: 0)  # as if the engine had changed
-    assert replay.replay_files([str(ROLL_CALL)], 60) == 1
-    assert re.fullmatch(rf"DIVERGED .*; replay it with vsync {version_of(SIXTH)}\n", capsys.readouterr().out)
+    assert replay.replay_files([str(tmp_path / "former.rec")], 60) == 1
+    assert re.fullmatch(r"DIVERGED .*; replay it with vsync 0\.0\.7\n", capsys.readouterr().out)

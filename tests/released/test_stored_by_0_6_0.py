@@ -6,14 +6,12 @@ from datetime import UTC, datetime
 import pytest
 
 import dlm
-import vsync
 from tests.released.cluster import LIMIT_S, SEVENTH
-from tests.released.obstacles import waits
-from tests.released.saved_tables import ENTRIES, check_kept, continued
+from tests.released.saved_tables import check_kept, check_snapshots, continued
 from tests.released.stored_hosts import StoredHosts
 from tests.waiting import until
 
-pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing]  # the timers are stored
+pytestmark = pytest.mark.live
 
 VOTES = {"p": 1, "q": 1, "r": 1, "standby": 0}
 PORTS = {"p": 27821, "q": 27825, "r": 27829, "standby": 27833, "t": 27841}
@@ -75,15 +73,7 @@ def test_the_lock_table_and_the_snapshots_continue(hosts):
             for now, is_due in ((RAN.timestamp(), False), (RAN.timestamp() + DAY_S, True)):
                 assert locks.once_per(name, DAY_S, id, clock=lambda now=now: now, timeout=LIMIT_S) == is_due
 
-    snapshots = hosts.folder / "snapshots"
-    with (
-        vsync.connect(hosts.url("p")) as p,
-        vsync.connect(hosts.url("q")) as q,
-        vsync.ReplicatedDict(p, "sample/dict", snapshot=snapshots / "dict-p") as older,
-    ):
-        waits(older.copy, "the newest snapshot file")
-        with vsync.ReplicatedDict(q, "sample/dict", snapshot=snapshots / "dict-q") as newest:
-            assert newest.copy(timeout=LIMIT_S) == older.copy(timeout=LIMIT_S) == ENTRIES
+    check_snapshots(hosts)
 
 
 def test_settings_keys_and_autopilot_stay_in_force(hosts):

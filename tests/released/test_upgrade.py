@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import json
 import math
+import os
 import re
+import select
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager
-from itertools import pairwise
+from itertools import pairwise, product
 from pathlib import Path
 from typing import Any
 
@@ -19,7 +21,7 @@ import dlm
 import vsync
 from dlm import Flag, Mode
 from tests.live.programs import python
-from tests.live.replica_fleet import SHARED, Fleet
+from tests.live.replica_fleet import Fleet
 from tests.managed.hosts import Hosts
 from tests.managed.seeded import SeededHosts
 from tests.released.cluster import (
@@ -32,15 +34,17 @@ from tests.released.cluster import (
     has_operator_rights,
     version_of,
 )
+from tests.released.user import SPACE
+from tests.timers import timers_ms
 from tests.waiting import until
 from vsync.testing.local_cluster import die_with_parent
 
-pytestmark = [pytest.mark.live, pytest.mark.long]
+pytestmark = pytest.mark.live
 
 TURNS = 6  #: that every worker makes in each mixture of releases
 MANY = 1000  #: locks in one session
 KEEP_MS = 60_000  #: a busy machine starts a daemon slowly
-HOLDER, OPERATIONS = (Path(__file__).with_name(name) for name in ("holder.py", "operations.py"))
+HOLDER, OPERATIONS, USER = (Path(__file__).with_name(name) for name in ("holder.py", "operations.py", "user.py"))
 
 #: The library writes these to standard error.
 LOGGED_LOSS = re.compile(r"(lock '.*\) was|\d+ locks were) lost: |still trying to connect: ")
@@ -138,7 +142,7 @@ def managed(old: Package, today: Package, transport: str) -> Iterator[Hosts]:
     """Three nodes made by the release's ``vsync init`` and ``join``. A node that is restarted is upgraded."""
     with Hosts() as hosts:
         hosts.env = old.env
-        hosts.three("--transport", transport)
+        hosts.three("--transport", transport, *(("--timers", "calm") if timers_ms() else ()))
         hosts.together(NAMES)
         until(lambda: hosts.votes("a") == dict.fromkeys(NAMES, 1), "a vote for each node")
         hosts.env = today.env
@@ -201,39 +205,115 @@ def check_pending_upgrade(hosts: Hosts, at: str, pending: str) -> None:
     assert remedies == [f"upgrade {each}, one node at a time" for each in advice]
 
 
-@pytest.mark.alone  # each restart must fit into the keep time of ``vsync init``
+class Users:
+    """Copies of ``user.py``, and the checks of what they have been granted."""
+
+    def __init__(self, stack: ExitStack, places: dict[str, tuple[Package, str]]) -> None:
+        self._programs = {
+            name: stack.enter_context(
+                python(USER, url, name, str(len(places)), env=package.env, stdin=subprocess.PIPE)
+            )
+            for name, (package, url) in places.items()
+        }
+        self.grants = dict(zip(places, self._call("grants"), strict=True))
+        self._steps = self._last_fence = 0
+
+    def _call(self, *call: object) -> list[Any]:
+        for program in self._programs.values():
+            print(json.dumps(call), file=program.stdin, flush=True)
+        results = []
+        for name, program in self._programs.items():
+            assert select.select([program.stdout], [], [], 120)[0], f"{name} does not answer {call}"
+            line = program.stdout.readline()
+            assert line, f"{name} has failed in {call}"
+            results.append(json.loads(line))
+        return results
+
+    def check_grants(self, url: str) -> None:
+        """The node has every lock and every term with its first fencing token."""
+        granted = {name: [(fence, False)] for each in self.grants.values() for name, fence in each["locks"].items()}
+
+        def table() -> dict[str, list[tuple[int, bool]]]:
+            rows = locks.ls("held/", limit=None, fresh=True)
+            return {row.name.decode(): [(each.fence, each.parked) for each in row.holders] for row in rows}
+
+        with closing(dlm.connect(url, space=SPACE)) as locks:
+            until(lambda: table() == granted, "all locks resumed, with their tokens")
+            for name, grants in self.grants.items():
+                assert locks.try_lock(f"held/{name}/limited") is None
+                leader = locks.election(f"leader/{name}").leader()
+                assert (leader.identity, leader.term) == (name, grants["term"])
+
+    def step(self) -> None:
+        """All meet at a barrier, share a permit, offer the job of a new day, count, and talk in a group."""
+        results, count = self._call("step", self._steps), len(self._programs)
+        seats, fences, runs, counts = (
+            sorted(each[key] for each in results) for key in ("seat", "single", "runs", "count")
+        )
+        assert seats == list(range(count))
+        assert all(earlier < later for earlier, later in pairwise([self._last_fence, *fences]))
+        assert sum(runs) == 1
+        assert counts == [self._steps * count + number + 1 for number in range(count)]
+        (heard,) = {tuple(each["heard"]) for each in results}
+        assert sorted(heard) == sorted(self._programs)
+        self._steps, self._last_fence = self._steps + 1, fences[-1]
+
+    def finish(self) -> None:
+        """Two holders at a time, or a lost value block, would have repeated the number of a turn."""
+        numbers, fences = zip(*sorted(turn for turns in self._call("finish") for turn in turns), strict=True)
+        assert list(numbers) == list(range(1, len(numbers) + 1))
+        assert list(fences) == sorted(set(fences))
+
+
+def add_remote_user(hosts: Hosts) -> str:
+    """Return the URL of a remote client, which owns a private lockspace that the local programs may open too."""
+    hosts("a", "clients", "add", "remote", "--user", str(os.getuid() or 4244))
+    url = f"vsync://{','.join(map(hosts.address, NAMES))}?key={hosts.folder}/remote.key"
+    hosts.together(NAMES)
+    with closing(dlm.connect(url, patience=LIMIT_S)) as locks:
+        locks.create_space(SPACE, permissions=0o600)
+    return url
+
+
 @pytest.mark.timeout(400)
-@pytest.mark.parametrize("transport", ["zmq", "udp"])
+@pytest.mark.parametrize("transport", [pytest.param("zmq", marks=pytest.mark.smoke), "udp"])
 def test_a_rolling_upgrade_of_a_managed_cluster_loses_no_lock_and_no_replicated_state(
     managed: Hosts, old: Package, today: Package
 ) -> None:
-    """The settings are those of ``vsync init``. Each node has the only copy of a state. At last, b goes back."""
-    sessions = [(node, *locks) for node in NAMES for locks in ((MANY, "kept"), (20, "default"))]
-    with (
-        holding(managed, old, sessions) as check_locks,
-        at_work(managed, {"old": old, "new": today}) as workers,
-        Fleet() as fleet,
-    ):
-        for node, kind in (("a", "threads"), ("b", "asyncio"), ("c", "threads")):
-            fleet.start(kind, managed.url(node), (*SHARED, f"idle-{node}"), old.env)
+    """Then all nodes go back. Local and remote programs of both releases use every feature in each mixture."""
+    with vsync.connect(managed.url("a")) as client:
+        client.change_settings({"timing.keep_ms": KEEP_MS}, timeout=LIMIT_S)
+    remote, settings = add_remote_user(managed), settings_at(managed.url("a"))
+    places = {
+        "old": (old, managed.url("a")),
+        "new": (today, managed.url("b")),
+        "old-remote": (old, remote),
+        "new-remote": (today, remote),
+    }
+    with ExitStack() as stack, Fleet() as fleet:
+        users = Users(stack, places)
+        assert [each["version"] for each in users.grants.values()] == [version_of(LAST), vsync.__version__] * 2
+        assert sorted(each["permit"] for each in users.grants.values()) == list(range(len(places)))
+        fleet.start("threads", managed.url("c"), env=old.env)
+        fleet.start("asyncio", managed.url("a"), env=today.env)
+        fleet.start("asyncio", remote, env=old.env)
         fleet.fill()
-        all_take_turns(workers)
-        for done, node in enumerate((*NAMES, "b"), 1):
-            is_going_back = done > len(NAMES)
-            managed.env = (old if is_going_back else today).env
+        users.step()
+        pending = set(NAMES)
+        for package, node in [*((today, node) for node in NAMES), *((old, node) for node in "bca")]:
+            managed.env = package.env
             restart(managed, node)
-            if node == "a":
-                operate_across_releases(managed, node, old, today)
-            check_locks()
-            all_take_turns(workers)
+            pending ^= {node}
+            users.check_grants(managed.url(node))
+            users.step()
             fleet.wait_for_progress()
             fleet.wait_until_current()
-            managed.env = today.env
-            check_pending_upgrade(managed, "a", node if is_going_back else NAMES[done:])
+            assert settings_at(managed.url(node)) == settings
+            if package is today and node != "b":
+                check_pending_upgrade(managed, "a", "".join(sorted(pending)))
+        assert {row["version"] for row in managed.status("a")["facts"]} == {version_of(LAST)}
+        users.finish()
         fleet.verify()
-        for worker in workers:
-            assert (worker.said("loses"), len(worker.said("begins"))) == ([], 1), worker.name
-        check_turns([turn for worker in workers for turn in worker.said("turn")])
 
 
 @pytest.mark.alone
@@ -247,12 +327,11 @@ def test_a_busy_node_loses_no_lock_in_a_rolling_upgrade(managed: Hosts, old: Pac
             check_locks()
 
 
-@pytest.mark.alone  # a disk that others keep busy may delay a view change beyond the lease
 @pytest.mark.timeout(400)
 def test_without_a_keep_time_an_upgrade_costs_only_the_clients_of_the_node_that_restarts(
     fresh: Cluster, old: Package, today: Package
 ) -> None:
-    fresh.configure("[daemon]", "[timing]\nkeep_ms = 0\n[daemon]")
+    fresh.configure("[timing]", "[timing]\nkeep_ms = 0")
     for node in NAMES:
         fresh.start(node, old)
     fresh.together()
@@ -316,7 +395,6 @@ def holders(cluster: Cluster, node: str) -> list[tuple[int, bool]]:
         return [(each.fence, each.parked) for row in locks.ls("held/") for each in row.holders]
 
 
-@pytest.mark.timing
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("policy", ["majority", "last_man_standing", "none", "two_node"])
 def test_a_static_cluster_loses_no_lock_in_an_upgrade_and_on_its_way_back(
@@ -331,7 +409,7 @@ def test_a_static_cluster_loses_no_lock_in_an_upgrade_and_on_its_way_back(
     set_keep_time(fresh, today, nodes)
     with dlm.connect(fresh.url("a")) as a, dlm.connect(fresh.url("b")) as b:
         held = [a.acquire("held/a", keep=True, timeout=LIMIT_S), b.acquire("held/b", max_hold=600, timeout=LIMIT_S)]
-        for package, answer in ((today, "stable"), (old, "delivery")):
+        for package, answer in ((today, "delivery"), (old, "stable")):
             for node in nodes:
                 fresh.leave(node)
                 fresh.start(node, package)
@@ -351,86 +429,22 @@ def settings_at(url: str) -> tuple[int, int, str]:
     return settings["timing.lease_ms"], settings["timing.keep_ms"], settings["locks.answer"]
 
 
-def differences_at(url: str) -> set[str]:
-    with vsync.connect(url) as session:
-        return {row["key"] for row in session.settings()["differ"]}
-
-
 @pytest.mark.timing
-@pytest.mark.timeout(300)
-@pytest.mark.parametrize(
-    ("lines", "command", "before", "after"),
-    [
-        pytest.param("", "", (2000, 0, "delivery"), (2000, 10_000, "stable"), id="nothing set"),
-        pytest.param(
-            "", "timing.keep_ms=60000", (2000, 60_000, "delivery"), (2000, 60_000, "stable"), id="command"
-        ),
-        pytest.param(
-            '[timing]\ntoken_ms = 3000\nlease_ms = 5000\nkeep_ms = 25000\n[locks]\nanswer = "delivery"\n',
-            "",
-            (5000, 25_000, "delivery"),
-            (5000, 25_000, "delivery"),
-            id="calm file",
-        ),
-    ],
-)
-def test_unset_settings_of_a_static_cluster_change_with_the_last_node(
-    fresh: Cluster, old: Package, today: Package, lines: str, command: str, before: tuple, after: tuple
+def test_the_default_settings_of_a_static_cluster_stay_in_an_upgrade_and_on_its_way_back(
+    fresh: Cluster, old: Package, today: Package
 ) -> None:
-    """The same holds on the way back. Without a keep time, 0.6.0 cannot save the locks of a node that restarts."""
-    fresh.configure("[daemon]", f"{lines}[daemon]")
     start(fresh, dict.fromkeys(NAMES, old))
-    if command:
-        configure(fresh, old, command)
-    with ExitStack() as stack:
-
-        def acquire(node: str) -> dlm.Held:
-            return stack.enter_context(closing(dlm.connect(fresh.url(node)))).acquire(
-                f"held/{node}", timeout=LIMIT_S
-            )
-
-        held = {node: acquire(node) for node in NAMES}
-        for package, first, last in ((today, before, after), (old, after, before)):
-            for node in NAMES:
-                if not first[1]:
-                    held.pop(node).release(wait=True)
-                fresh.leave(node)
-                fresh.start(node, package)
-                fresh.together()
-                if not first[1]:
-                    held[node] = acquire(node)
-                assert all(each.wait_valid(LIMIT_S) for each in held.values())
-                tokens = [(held[name].fence, False) for name in NAMES]
-                until(lambda tokens=tokens: holders(fresh, "a") == tokens, "all locks with their tokens")
-                assert {settings_at(fresh.url(name)) for name in NAMES} == {last if node == NAMES[-1] else first}
-                if package is today:  # a static file should have the value of a command
-                    differences = {key for name in NAMES for key in differences_at(fresh.url(name))}
-                    assert differences == ({"timing.keep_ms"} if command else set())
-
-
-@pytest.mark.timing
-@pytest.mark.timeout(400)
-@pytest.mark.parametrize("is_switched", [False, True], ids=["created", "switched"])
-def test_a_calm_managed_cluster_keeps_its_timers_until_the_preset_is_applied_again(
-    old: Package, today: Package, is_switched: bool
-) -> None:
-    with Hosts() as hosts:
-        hosts.env = old.env
-        hosts.three(*(() if is_switched else ("--timers", "calm")))
-        until(lambda: hosts.votes("a") == dict.fromkeys(NAMES, 1), "a vote for each node")
-        if is_switched:
-            hosts("a", "config", "set", "--timers", "calm")
-        with holding(hosts, old, [(node, 5, "default") for node in NAMES]) as check_locks:
-            for package, timers in ((today, (5000, 25_000)), (old, (6000, 30_000))):
-                hosts.env = package.env
-                for node in NAMES:
-                    restart(hosts, node)
-                    check_locks()
-                    assert settings_at(hosts.url(node)) == (*timers, "stable")
-                    assert not differences_at(hosts.url(node))
-                if package is today:
-                    hosts("a", "config", "set", "--timers", "calm")
-        check_logs(hosts.folder)
+    with closing(dlm.connect(fresh.url("a"))) as locks:
+        held = locks.acquire("held/a", timeout=LIMIT_S)
+        for package, node in product((today, old), NAMES):
+            fresh.leave(node)
+            fresh.start(node, package)
+            fresh.together()
+            assert held.wait_valid(LIMIT_S)
+            until(lambda: holders(fresh, "a") == [(held.fence, False)], "the lock with its token")
+            assert {settings_at(fresh.url(name)) for name in NAMES} == {(2000, 10_000, "stable")}
+            with vsync.connect(fresh.url(node)) as session:
+                assert not session.settings()["differ"]
 
 
 @pytest.mark.timing
@@ -456,7 +470,6 @@ def test_a_mixed_ring_uses_the_direct_path_and_excludes_a_paused_node(
         assert not status["bad_messages"]
 
 
-@pytest.mark.timing
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize(("before", "after"), [("abc", "c"), ("c", "ab")], ids=["upgrade", "downgrade"])
 def test_the_table_survives_a_stop_of_all_nodes(
@@ -479,7 +492,6 @@ def test_the_table_survives_a_stop_of_all_nodes(
         assert json.loads(holder.stdout.readline()) == {"valid": True, "lost": {}}
 
 
-@pytest.mark.timing
 @pytest.mark.timeout(400)
 def test_autopilot_keeps_its_votes_and_admits_hosts_of_both_releases(old: Package, today: Package) -> None:
     """Host d never votes. The commands of both releases manage the mixed ring, and at last all nodes go back."""
@@ -497,7 +509,7 @@ def test_autopilot_keeps_its_votes_and_admits_hosts_of_both_releases(old: Packag
 
     with SeededHosts() as hosts:
         use(old)
-        hosts.found("--voters", "3")
+        hosts.found("--voters", "3", "--timers", "calm")
         hosts("a", "config", "set", f"timing.keep_ms={KEEP_MS}")
         hosts.together("abc")
         with dlm.connect(hosts.url("a"), patience=math.inf) as locks, locks.lock("x", timeout=LIMIT_S) as held:
@@ -522,7 +534,6 @@ def test_autopilot_keeps_its_votes_and_admits_hosts_of_both_releases(old: Packag
         check_logs(hosts.folder)
 
 
-@pytest.mark.timing
 @pytest.mark.parametrize("transport", ["zmq"])
 def test_nodes_of_both_releases_move(managed: Hosts, old: Package, today: Package) -> None:
     restart(managed, "a")
