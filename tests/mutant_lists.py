@@ -3,7 +3,7 @@
 from importlib import import_module
 
 from tests.effort import ROOT
-from tests.lab.ring.mutants import Mutant
+from tests.lab.mutant import Mutant
 
 __all__ = ["all_mutants"]
 

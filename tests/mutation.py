@@ -7,7 +7,7 @@ import inspect
 
 import pytest
 
-from tests.lab.ring.mutants import Mutant
+from tests.lab.mutant import Mutant
 from vsync.testing.evs_views import Violation
 
 __all__ = ["IN_TESTS", "case_id", "fails_with", "named", "reverted"]

@@ -1,4 +1,4 @@
-"""A hundredth of a full run, with a fixed seed."""
+"""A hundredth of a full run, with a fresh seed."""
 
 from __future__ import annotations
 
@@ -8,6 +8,8 @@ from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
+
+from tests.effort import FRESH_SEED
 
 ROOT = Path(__file__).parents[2]
 pytestmark = [pytest.mark.long, pytest.mark.skipif(not find_spec("atheris"), reason="needs the extra 'fuzz'")]
@@ -39,7 +41,9 @@ def python(*args):
 
 @pytest.mark.timeout(900)  # it needs a minute of a CPU that it may share
 def test_nothing_is_found(tmp_path):
-    done = python("-m", "tests.fuzz", "--share", "0.01", "--findings", tmp_path)
+    done = python(
+        "-m", "tests.sim", "fuzz", "--seed", str(1 + FRESH_SEED), "--share", "0.01", "--findings", tmp_path
+    )
     assert done.returncode == 0, done.stdout + done.stderr
     inputs = {}
     for name, _, count, taken, *_ in map(str.split, done.stdout.splitlines()[1:]):

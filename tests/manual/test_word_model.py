@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 import pytest
 
-from tests.lab.ring.mutants import Mutant
+from tests.lab.mutant import Mutant
 from vsync.core.commit_entry import compose, decode_payload
 from vsync.quorum import manual, manual_proposals
 from vsync.quorum.counted_node_list import assign_votes

@@ -10,8 +10,8 @@ import pytest
 from dlm.protocol.modes import EX
 from tests.effort import effort
 from tests.lab.locks.workload import lock_plugins
+from tests.lab.mutant import Mutant
 from tests.lab.ring.faults.manual_membership import Words, by_hand
-from tests.lab.ring.mutants import Mutant
 from tests.lab.ring.quorum_rules import QuorumRules
 from tests.lab.ring.simulator.host import SESSION
 from tests.lab.ring.simulator.options import draw

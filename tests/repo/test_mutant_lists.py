@@ -24,7 +24,7 @@ def test_every_mutant_has_a_test_that_always_runs():
     assert listing.returncode == 0, listing.stdout + listing.stderr
     checked = set(re.findall(r"(mutant:.*)\]$", listing.stdout, re.MULTILINE))
     unchecked = [mutant.name for mutant in all_mutants() if case_id(mutant) not in checked]
-    assert not unchecked, "decorate a scripted test with fails_with(): see docs/testing.md"
+    assert not unchecked, "decorate a scripted test with fails_with(): see docs/simulators.md"
 
 
 def test_a_name_identifies_one_bug():
@@ -35,7 +35,7 @@ def test_a_name_identifies_one_bug():
 
 
 def test_mutants_fit_the_source_and_leave_it_whole():
-    """The gate collects all test files, so this includes the mutants of tests that run only in a group."""
+    """The gate collects all test files, so this includes the mutants of tests that run only in another tier."""
     for mutant in dict.fromkeys([*all_mutants(), *IN_TESTS]):
         before = [function.__code__ for function, _, _ in mutant.changes]
         with mutant.alive():

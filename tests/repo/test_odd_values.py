@@ -28,14 +28,14 @@ ROOT = Path(__file__).parents[2]
 ODD = ["nan", "-inf", "1e30", str(10**30), str(-(10**30)), "-" + "9" * 5000, "10^30", ""]
 INTERNAL = {
     "tests.lab.locks.storm.client",  # started by a storm, with values that it has checked
-    "tests.lab.ring.tools.mutant_rates",  # no command; those that call it are checked
 }
-ENTRY = {"tests.lab.ring.tools.command": ("tests.lab.ring", None)}  # further arguments of ``main``
+#: Further arguments of ``main``.
+ENTRY = {"tests.lab.ring.tools.command": ("tests.sim ring", None), "tests.lab.locks.swarm.coverage": ("tests.sim",)}
 WITH_ARGPARSE = sorted(
     ".".join(path.relative_to(ROOT).with_suffix("").parts)
     for package in ("vsync", "dlm", "tests/lab")
     for path in (ROOT / package).rglob("*.py")
-    if re.search(r"(ArgumentParser|print_rates)\(", path.read_text())
+    if re.search(r"ArgumentParser\(", path.read_text())
 )
 
 

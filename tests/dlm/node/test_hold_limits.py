@@ -12,7 +12,7 @@ from dlm.table.messages import key_of
 from dlm.table.names.history import plain
 from tests.dlm.hold_limits import LIMIT_S, SLACK_S, limited, local_and_remote, passes_on
 from tests.dlm.keeping import FOREVER, KEEP_S, LEASE_S, KeepStage
-from tests.lab.ring.mutants import FIRST
+from tests.lab.mutant import FIRST
 from tests.mutation import fails_with, reverted
 from vsync.testing.evs_views import Violation
 

@@ -18,7 +18,7 @@ pytestmark = pytest.mark.long
 def test_seeds(seed):
     nodes = 3 if seed % 4 else 5
     result = run(draw(seed, nodes, silence=10 * SECOND), lock_plugins(seed))
-    assert result.violation is None, f"again: python -m tests.lab.locks --seed {seed} --nodes {nodes} --silence 10"
+    assert result.violation is None, f"again: python -m tests.sim locks --seed {seed} --nodes {nodes} --silence 10"
 
 
 @pytest.mark.parametrize(

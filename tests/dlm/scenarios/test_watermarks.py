@@ -13,7 +13,7 @@ from dlm.table.copies.table_copy import Replica
 from dlm.table.lockspaces import Spaces
 from dlm.table.messages import Kind
 from tests.dlm.keeping import LEASE_S, KeepStage
-from tests.lab.ring.mutants import FIRST
+from tests.lab.mutant import FIRST
 from tests.manual.desk import Desk
 from tests.mutation import fails_with, reverted
 from vsync.quorum import manual, policy

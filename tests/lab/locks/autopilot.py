@@ -1,13 +1,10 @@
 """The seeds of ``tests.lab.ring.autopilot``, of which a quarter also have locks.
 
-    python -m tests.lab.locks.autopilot --seeds 1..200
-
 Each node has one client. It holds a lock of its own for as long as it can, and competes for a shared one.
 """
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Sequence
 from random import Random
 from typing import Any
@@ -18,7 +15,7 @@ from tests.lab.locks.client_requests import ClientRequests
 from tests.lab.locks.loss_rules import check_losses, watch_freezes
 from tests.lab.locks.simulated_clients import Client, Handle, Page
 from tests.lab.ring.autopilot.ring import Ring
-from tests.lab.ring.autopilot.seeds import Workload, main
+from tests.lab.ring.autopilot.seeds import Workload
 from tests.lab.ring.autopilot.world import World
 from tests.lab.ring.simulator.host import SimNode
 from tests.lab.ring.simulator.options import SECOND
@@ -170,7 +167,3 @@ def _locker(node: SimNode) -> DlmService:
     locker = node.services[-1]
     assert isinstance(locker, DlmService)
     return locker
-
-
-if __name__ == "__main__":
-    sys.exit(main(None, "tests.lab.locks.autopilot", Locks))

@@ -1,10 +1,7 @@
 """Mutation check for locks: would the simulator notice? One deliberate bug for each rule K1–K15, and some more.
 
-    python -m tests.lab.locks.mutants                   all of them, until each is caught; 1 if one survives
-    python -m tests.lab.locks.mutants grace K12         those whose name or rule contains a word
-
-See ``tests.lab.ring.mutants`` for what a mutant is and when it is caught. ``origin``: the rule that is taken away,
-and the scenario of ``tests/regressions/lock-recovery.md`` that tells what happens then.
+``origin`` is the rule that is taken away, and the scenario of ``tests/regressions/lock-recovery.md`` that
+tells what happens then.
 
 The runs are short, and each has many faults and requests of one kind. Timers are a tenth of the defaults: a lease
 takes 200 ms, a view change some milliseconds.
@@ -15,8 +12,6 @@ in ``tests/simulators/locks/test_mutants_kept.py``.
 
 from __future__ import annotations
 
-import sys
-from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
 from typing import Any
@@ -56,8 +51,8 @@ from dlm.table.table import Table
 from tests.lab.locks.health_rules import HealthRules
 from tests.lab.locks.programs.habits import Habits
 from tests.lab.locks.workload import LockOptions, LockPlugin
-from tests.lab.ring import mutants
-from tests.lab.ring.mutants import FIRST, Mutant
+from tests.lab.mutant import FIRST, Mutant
+from tests.lab.ring.mutants import RingMutant
 from tests.lab.ring.simulator.options import LinkOptions, Options, scaled
 from tests.lab.ring.tools.seeds import Plugins
 from vsync.ipc import lease_page
@@ -178,7 +173,7 @@ remote = _programs(names=1, interval=100_000, remote=1.0, cut=0.3)
 
 # ------------------------------------------------------------ bugs
 
-_mutant = partial(Mutant, plugins=_clients())
+_mutant = partial(RingMutant, plugins=_clients())
 
 
 def _watched(seed: int) -> tuple[LockPlugin, HealthRules]:
@@ -188,7 +183,7 @@ def _watched(seed: int) -> tuple[LockPlugin, HealthRules]:
     return locks, locks.health_rules
 
 
-NO_ROLL_CALL = Mutant("no ring has a roll call", "HEALTHY", (roster.primary_installed, FIRST, "return"),
+NO_ROLL_CALL = RingMutant("no ring has a roll call", "HEALTHY", (roster.primary_installed, FIRST, "return"),
     stress=SICK, plugins=_watched)  # fmt: skip
 MUTANTS = (
     _mutant("a node that comes from a primary view goes on with its own state", "K1",
@@ -331,9 +326,9 @@ MUTANTS = (
     _mutant("losses are not told", "reported losses",
         (Replies.lose, "self._host.push(", "False and self._host.push("), stress=AWAY, plugins=holding),
     NO_ROLL_CALL,
-    Mutant("a node that returns from a stall believes the JOINs that have waited", "STALL",
+    RingMutant("a node that returns from a stall believes the JOINs that have waited", "STALL",
         (time_budget.predates_return, FIRST, "return False"), stress=STALLS, plugins=_watched),
-    Mutant("a node that returns from a stall believes the grades that have waited", "STALL",
+    RingMutant("a node that returns from a stall believes the grades that have waited", "STALL",
         (failure.fail, "failed -= time_budget.awaited(e)", "pass"), stress=STALLS, plugins=_watched),
 )  # fmt: skip
 
@@ -377,12 +372,3 @@ KEPT = (
         (conversion.Conversion._goes_on, FIRST, "return False")),
     Mutant("the table steps back before the handle", "M11", (Keeper._step_back, "self.forget(kept)", "pass")),
 )  # fmt: skip
-
-
-def main(argv: Sequence[str] | None = None) -> int:
-    """The command: 0 if every mutant was caught."""
-    return mutants.main(argv, MUTANTS, "python -m tests.lab.locks.mutants")
-
-
-if __name__ == "__main__":
-    sys.exit(main())

@@ -50,7 +50,7 @@ class LockOptions:
     @staticmethod
     def draw(seed: int, chaos: int, token: int) -> LockOptions:
         """Draw the options of a seed. ``chaos``, ``token``: duration of the faults and token timeout in µs."""
-        rng, reality = Random(f"locks/options/{seed}"), Random(f"locks/reality/{seed}")
+        rng = Random(f"locks/options/{seed}")
         return LockOptions(
             clients=rng.choice([1, 2, 3]),
             names=rng.choice([1, 3, 8, 8]),
@@ -68,8 +68,8 @@ class LockOptions:
             sudden=rng.choice([0.0, 0.0, 0.03]),
             unheard=rng.choice([0, 0, 0, chaos // 4]),
             cached_for=rng.choice([CACHED_FOR_US, token, token // 10]),
-            unknown=reality.choice([0.0, 0.5]),
-            breaking=reality.choice([0.0, 0.0, 0.05, 0.3]),
+            unknown=rng.choice([0.0, 0.5]),
+            breaking=rng.choice([0.0, 0.0, 0.05, 0.3]),
             programs=Habits.draw(seed, chaos, token, 3),
         )
 

@@ -2,7 +2,7 @@
 
 A *cell* is (type, state, side, action). ``NEVER_SENT`` says which frames no node sends in which state, and why.
 Every run checks that (``check_sent``, rule STEP), so the table cannot be wrong unnoticed. All other cells occur:
-``python -m tests.lab.ring --coverage`` counts them, and ``tests/simulators/ring/faults/test_nemesis.py`` runs until
+``python -m tests.sim ring --coverage`` counts them, and ``tests/simulators/ring/faults/test_nemesis.py`` runs until
 all have been met.
 
 For a frame that is sent, the state is the one in which the engine made it. For one that is received, it is the

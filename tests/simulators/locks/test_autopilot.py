@@ -1,34 +1,23 @@
 """Seeds of founding and scaling, some of them with locks."""
 
-from collections import Counter
 from dataclasses import replace
 
 import pytest
 
 from dlm.table.copies.keep_time import KeepTime
 from dlm.table.copies.lease import Lease
-from tests.effort import FRESH_SEED, effort
+from tests.effort import effort
 from tests.lab.locks.autopilot import Locks, has_locks
-from tests.lab.ring.autopilot.mutants import MUTANTS
 from tests.lab.ring.autopilot.plan import Plan, draw
 from tests.lab.ring.autopilot.seeds import run_seed
 from tests.mutation import fails_with, reverted
-from tests.seeds import SEEDS
+from tests.sim.checks import met_by
 from vsync.config.new_cluster import keep_at_start
-
-
-def run_all(seeds):
-    met = Counter()
-    for seed in seeds:
-        outcome = run_seed(seed, Locks)
-        assert not outcome.rule, f"python -m tests.lab.locks.autopilot --seed {seed}: {outcome.text}"
-        met += outcome.met
-    return met
 
 
 @pytest.mark.long
 def test_the_first_seeds_break_no_rule_and_meet_all_that_matters():
-    met = run_all(range(1, effort(49, 301)))
+    met = met_by("autopilot", range(1, effort(49, 301)))
     wanted = (
         "withdraws",
         "crash before a pledge",
@@ -48,36 +37,19 @@ def test_the_first_seeds_break_no_rule_and_meet_all_that_matters():
 
 @pytest.mark.long
 def test_members_crash_at_each_step_of_a_handover():
-    met = run_all([seed for seed in range(1, 400) if "interrupt_handover" in draw(seed).scaling_faults][:16])
+    met = met_by(
+        "autopilot", [seed for seed in range(1, 400) if "interrupt_handover" in draw(seed).scaling_faults][:16]
+    )
     assert all(met[f"crash at step {step} of a handover"] for step in (1, 2, 3, 4)), met
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("voters", [0, 3])
 def test_a_cluster_grows_to_twelve_nodes_and_shrinks_to_three(voters):
-    plans = map(draw, range(1, 2000))
-    met = run_all(
-        [next(each.seed for each in plans if "grow_and_shrink" in each.routine and each.voters == voters)]
-    )
+    plans = (each for each in map(draw, range(1, 2000)) if "grow_and_shrink" in each.routine)
+    met = met_by("autopilot", [next(each.seed for each in plans if each.voters == voters)])
     assert met["grow_and_shrink"]
     assert met["joins"] >= 9
-
-
-@pytest.mark.long
-def test_fresh_seeds_break_no_rule(record_property):
-    seeds = range(first := 1_000 + FRESH_SEED, first + effort(16, 200))
-    record_property(SEEDS, f"tests.lab.locks.autopilot: seeds {seeds[0]} to {seeds[-1]}")
-    run_all(seeds)
-
-
-@pytest.mark.long
-@pytest.mark.parametrize(("when", "seed"), [("in an overridden view", 20), ("during a stop", 21)])
-def test_a_known_seed_finds_a_forbidden_handover(when, seed):
-    """These are the plans that the command draws, without the options of the mutant."""
-    (mutant,) = (each for each in MUTANTS if each.name == f"a vote is handed over {when}")
-    run_all([seed])
-    with mutant.alive():
-        assert run_seed(seed, Locks).rule == "AUTO-VOTE"
 
 
 @fails_with(reverted(KeepTime.__init__, "host.config._former_keep", "0"))

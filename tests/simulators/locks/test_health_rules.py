@@ -202,7 +202,6 @@ def test_a_stall_is_judged_during_a_rolling_upgrade():
     assert stalled(former=[3]).counted[STALLS]
 
 
-@pytest.mark.long
 def test_the_lock_simulator_judges_stalls_of_a_majority():
     drawn = islice((options for seed in count(1) if (options := draw(seed, 5)).stall_interval), 10)
     assert any(run(options, lock_plugins(options.seed)).counted[STALLS] for options in drawn)

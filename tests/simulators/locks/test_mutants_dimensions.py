@@ -7,8 +7,9 @@ from dataclasses import replace
 import pytest
 
 from tests.lab.locks.mutants import MUTANTS
-from tests.lab.ring.mutants import hunt
 from tests.lab.ring.simulator.run import run
+from tests.sim.registry import SIMULATORS
+from tests.sim.search import search
 
 pytestmark = pytest.mark.long
 
@@ -25,7 +26,7 @@ DIMENSIONS = {
 def test_a_mutant_survives_without_its_dimension(option: str) -> None:
     off, name = DIMENSIONS[option]
     (mutant,) = (each for each in MUTANTS if each.name == name)
-    caught = hunt(mutant, [mutant.seed, *range(1, 101)])
+    caught = search(SIMULATORS["locks"], mutant)
     assert caught is not None
 
     options = replace(mutant.stress, seed=caught.seed)

@@ -12,7 +12,7 @@ from tests.dlm.keeping import FOREVER, KEEP_S, LEASE_S, KeepStage
 from tests.lab.locks.programs.excuses import EXCUSES
 from tests.lab.locks.programs.lasting import Counting, Holding, Rival
 from tests.lab.locks.programs.losses import LossRules
-from tests.lab.ring.mutants import FIRST
+from tests.lab.mutant import FIRST
 from tests.mutation import fails_with, reverted
 from vsync.testing.evs_views import Violation
 

@@ -1,9 +1,8 @@
-"""The swarm (``python -m tests.lab.locks.swarm``): it finds nothing, and it has no blind spot."""
+"""The swarm (``python -m tests.sim swarm``): it finds nothing, and it has no blind spot."""
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable
 from dataclasses import replace
 from importlib import import_module
 from pathlib import Path
@@ -16,42 +15,19 @@ from dlm.node.requests.verbs import VERBS
 from dlm.protocol.arguments import FLAGS
 from dlm.protocol.modes import EX
 from dlm.table.lockspace_options import PLAIN, Options
-from tests.effort import FRESH_SEED, effort
-from tests.known_seeds import RARE, breaks_its_known_seed
 from tests.lab.locks.failure_rules import FailureRules
 from tests.lab.locks.programs.plugin import Programs
 from tests.lab.locks.programs.reports import level_of
 from tests.lab.locks.swarm import coverage
 from tests.lab.locks.swarm.budgets import TINY, shrunk
-from tests.lab.locks.swarm.command import PROG, main
-from tests.lab.locks.swarm.mutants import MUTANTS, broken_rule
 from tests.lab.locks.swarm.plan import Plan, draw_plan
-from tests.lab.locks.swarm.run import Outcome, run_plan, run_seed
+from tests.lab.locks.swarm.run import run_plan, run_seed
 from tests.lab.ring.simulator.cluster import SimCluster
-from tests.lab.ring.tools.spread import spread
-from tests.mutation import case_id
-from tests.seeds import SEEDS
 from vsync.testing.evs_views import Violation
 
-#: These reach the coverage goal together, until a change shifts what seeds do. Then the others are needed too.
-BEST_SEEDS = {
-    4, 7, 13, 16, 22, 32, 36, 38, 45, 57, 58, 61, 63, 72, 83, 87, 88, 89, 90, 91, 93, 95, 100, 103, 113, 115, 120,
-    127, 129, 131, 132, 137, 139, 141, 179, 180, 205, 210, 212, 221, 230, 242, 246, 248, 249, 250, 275, 277, 278,
-}  # fmt: skip
 
-
-def broken(outcomes: list[Outcome]) -> list[str]:
-    return [f"{PROG} --seed {each.seed}: {each.text}" for each in outcomes if each.rule]
-
-
-@pytest.fixture(scope="module")
-def first_seeds() -> list[Outcome]:
-    return [run_seed(seed) for seed in range(1, 26)]
-
-
-def test_the_first_seeds_break_no_rule(first_seeds: list[Outcome]) -> None:
-    assert not broken(first_seeds)
-    assert sum(each.granted for each in first_seeds) > 10 * len(first_seeds)
+def test_locks_are_granted_in_these_runs() -> None:
+    assert sum(run_seed(seed).granted for seed in range(1, 6)) > 50
 
 
 @pytest.mark.parametrize("times", [0, 2])
@@ -115,18 +91,20 @@ def test_a_node_that_has_not_heard_of_its_failure_may_convert_its_own_lock() -> 
         rules.answered(3, 2, 1, True, {"mode": EX})
 
 
-def test_a_seed_repeats_itself(first_seeds: list[Outcome]) -> None:
-    assert run_seed(3).trace == first_seeds[2].trace
+def test_a_seed_repeats_itself() -> None:
+    assert run_seed(3).trace == run_seed(3).trace
 
 
 @pytest.mark.long
 def test_seeds_with_kept_locks_repeat_themselves() -> None:
     """Secrets are in the frames, and so in the trace. Some come from the session's seed, some from the keeper's."""
     met = Counter[str]()
-    for seed in (8, 15):
+    for seed in range(1, 21):
         first, second = run_seed(seed, kept=True), run_seed(seed, kept=True)
         assert first.trace == second.trace
         met += first.met
+        if 0 < met["kept by the node"] < met["kept"]:
+            break
     assert 0 < met["kept by the node"] < met["kept"]
 
 
@@ -147,39 +125,13 @@ def test_budgets_are_shrunk_and_restored() -> None:
     assert values() == usual
 
 
-def test_the_command_shows_the_plan_of_one_seed(capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["--seed", "5"]) == 0
-    lines = capsys.readouterr().out.splitlines()
-    assert lines[0] == "seed = 5"
-    assert lines[-1].endswith("no violation")
-
-
-@pytest.mark.long
-@pytest.mark.timeout(600)
-def test_fresh_seeds_break_no_rule(record_property: Callable[[str, object], None]) -> None:
-    seeds = range(1_000 + FRESH_SEED, 1_000 + effort(40, 100) + FRESH_SEED)
-    record_property(SEEDS, f"tests.lab.locks.swarm: seeds {seeds[0]} to {seeds[-1]}")
-    assert not broken(list(spread(run_seed, seeds, 2)))
-
-
 @pytest.mark.long
 @pytest.mark.timeout(900)
 def test_300_seeds_reach_nearly_all_statements() -> None:
-    seeds = sorted(range(1, 301), key=lambda seed: seed not in BEST_SEEDS)
-    left, count = coverage.unreached(seeds, jobs=2, enough=coverage.GOAL)
-    assert len(left) <= (1 - coverage.GOAL) * count, "python -m tests.lab.locks.swarm.coverage prints what is left"
+    left, count = coverage.unreached(range(1, 301), jobs=2, enough=coverage.GOAL)
+    assert len(left) <= (1 - coverage.GOAL) * count, "python -m tests.sim coverage prints what is left"
 
 
 def test_coverage_counts_each_file_of_its_packages() -> None:
     files = {Path(file).name for file, _ in coverage.statements()}
     assert {"table.py", "resource.py", "replies.py", "lease.py"} <= files
-
-
-@pytest.mark.long
-@pytest.mark.timeout(600)
-@pytest.mark.parametrize(
-    "index", [pytest.param(index, id=case_id(each)) for index, each in enumerate(MUTANTS) if each.name not in RARE]
-)
-def test_a_mutant_is_found(index: int) -> None:
-    """The known seed comes first. The search behind it is long, because only one seed in 200 finds the rarest."""
-    assert breaks_its_known_seed(MUTANTS[index]) or any(broken_rule(index, seed) for seed in range(1, 1001))

@@ -1,4 +1,4 @@
-"""The swarm reaches its rare states, and its command fails if it does not."""
+"""The swarm reaches its rare states."""
 
 from __future__ import annotations
 
@@ -6,12 +6,8 @@ from collections import Counter
 
 import pytest
 
-from tests.lab.locks.swarm import rare_states
-from tests.lab.locks.swarm.command import main
 from tests.lab.locks.swarm.rare_states import ENOUGH_SEEDS, KEPT_SEED, RARE_STATES, gaps
-from tests.lab.locks.swarm.run import run_seed
-
-RAREST = 66  #: this seed reaches the state that the first 40 miss, until a change shifts what seeds do
+from tests.sim.checks import meet_all
 
 
 def test_only_a_large_run_has_gaps():
@@ -23,24 +19,8 @@ def test_only_a_large_run_has_gaps():
     assert not gaps(met)
 
 
-def test_the_command_prints_the_counts_and_fails_for_a_gap(monkeypatch, capsys):
-    monkeypatch.setattr(rare_states, "ENOUGH_SEEDS", 1)
-    assert main(["--kept", "--seeds", "1..1"]) == 1
-    printed = capsys.readouterr().out
-    assert f" 1 {KEPT_SEED}\n" in printed
-    assert "never reached: " in printed
-
-
 @pytest.mark.long
 @pytest.mark.timeout(600)
 def test_the_first_seeds_reach_every_state_and_resume_a_third_of_the_kept_locks():
-    met = Counter()
-    seeds = sorted(range(1, ENOUGH_SEEDS + 1), key=lambda seed: seed != RAREST)
-    for count, seed in enumerate(seeds):
-        outcome = run_seed(seed, kept=True)
-        assert not outcome.rule, f"--kept --seed {seed}: {outcome.text}"
-        met += outcome.met
-        if count >= 40 and all(met[state] for state in RARE_STATES):
-            break
-    assert not [state for state in RARE_STATES if not met[state]]
+    met = meet_all("kept", RARE_STATES, least=40)
     assert 3 * met["resumed"] >= met["kept"]

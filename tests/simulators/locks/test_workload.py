@@ -1,37 +1,20 @@
-"""Locks on whole clusters under virtual time: seeds, and scenarios that have a name.
+"""Locks on whole clusters under virtual time: what the seeds meet, and scenarios that have a name.
 
-``python -m tests.lab.locks --seeds 1..2000 --budget-seconds 600`` hunts for longer than a test may.
+``python -m tests.sim locks --seeds 1..2000 --budget-seconds 600`` hunts for longer than a test may.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from dataclasses import replace
 
 import pytest
 
 from dlm.protocol.modes import NONE, PR
 from tests.dlm.stage import Stage
-from tests.effort import FRESH_SEED, effort
 from tests.lab.locks.mutants import CUT_OFF, keeping
-from tests.lab.locks.workload import LockOptions, LockPlugin, lock_plugins
+from tests.lab.locks.workload import LockOptions, LockPlugin
 from tests.lab.ring.simulator.options import draw
 from tests.lab.ring.simulator.run import run
-from tests.lab.ring.tools.command import main
-from tests.seeds import run_seeds
-
-NODES = (5, 3, 5, 4, 5, 3, 5, 2)  # by seed
-
-
-def test_seeds(record_property: Callable[[str, object], None]) -> None:
-    """Chaos, healing, and every rule."""
-    run_seeds(2, FRESH_SEED, "tests.lab.locks", lock_plugins, NODES, record_property)
-
-
-@pytest.mark.long
-@pytest.mark.timeout(300)
-def test_many_seeds(record_property: Callable[[str, object], None]) -> None:
-    run_seeds(effort(6, 18), FRESH_SEED, "tests.lab.locks", lock_plugins, NODES, record_property, jobs=2)
 
 
 def adoptions_to_expect(seed: int) -> float:
@@ -77,11 +60,6 @@ def test_locks_are_granted_in_these_runs() -> None:
 def test_a_seed_replays_exactly() -> None:
     first, second = (run(draw(5, 4), [LockPlugin(5)]) for _ in range(2))
     assert first.trace.hash == second.trace.hash
-
-
-def test_the_command_line(capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["--seed", "3", "--nodes", "3"], "tests.lab.locks", lambda seed: (LockPlugin(seed),)) == 0
-    assert "seed 3: ok" in capsys.readouterr().out
 
 
 class TestFrames:

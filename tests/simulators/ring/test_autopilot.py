@@ -1,28 +1,11 @@
-"""The simulator of founding and scaling: a seed repeats itself, and the seeds find every mutant."""
+"""The simulator of founding and scaling: its stated cases, and plans in which it has raised false alarms."""
 
 import re
 
-import pytest
-
 from tests.effort import ROOT
-from tests.lab.ring.autopilot.mutants import MUTANTS, broken_rule
+from tests.lab.ring.autopilot.mutants import MUTANTS
 from tests.lab.ring.autopilot.plan import Plan
-from tests.lab.ring.autopilot.seeds import main, run_seed
-from tests.mutation import case_id
-
-
-def test_a_seed_repeats_its_trace(capsys):
-    lines = []
-    assert not run_seed(2, tell=lines.append).rule
-    assert main(["--seed", "2"]) == 0
-    assert capsys.readouterr().out.splitlines()[1:-2] == lines != []
-
-
-def test_a_broken_rule_fails_the_command(capsys):
-    (mutant,) = (each for each in MUTANTS if each.origin == "AUTO-FIRST")
-    with mutant.alive():
-        assert main(["--seeds", "1..1"]) == 1
-    assert "seed 1: AUTO-FIRST" in capsys.readouterr().out
+from tests.lab.ring.autopilot.seeds import run_seed
 
 
 def test_two_groups_whose_seeds_never_name_each_other_are_the_stated_case():
@@ -40,12 +23,6 @@ def test_no_routine_begins_while_a_removed_node_is_still_running():
 def test_a_replaced_host_does_not_stay_on_because_of_an_earlier_order_to_start():
     (rollout,) = (each for each in MUTANTS if each.name == "a newcomer is ready before the handover")
     assert run_seed(rollout.plan(26)).text == ""
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("index", range(len(MUTANTS)), ids=[case_id(mutant) for mutant in MUTANTS])
-def test_a_mutant_is_found(index):
-    assert any(broken_rule(index, seed) == MUTANTS[index].origin for seed in range(1, 121))
 
 
 def test_every_rule_has_a_mutant():

@@ -2,18 +2,14 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from dataclasses import replace
 
 import pytest
 
-from tests.effort import effort
-from tests.known_seeds import breaks_its_known_seed
 from tests.lab.ring.groups.histories import Operation, check_history
-from tests.lab.ring.groups.mutants import MUTANTS, broken_rule
+from tests.lab.ring.groups.mutants import MUTANTS
 from tests.lab.ring.groups.rules import GroupRules
-from tests.lab.ring.groups.seeds import main, run_seed
-from tests.mutation import case_id
+from tests.sim.checks import meet_all
 from vsync import Message, Part, Process, View
 from vsync.testing.evs_views import Violation
 
@@ -124,17 +120,8 @@ def test_histories(good, history):
             check_history(history, None)
 
 
-def test_the_first_seeds_break_no_rule(capsys):
-    assert main(["--seeds", "1..4"]) == 0
-    assert "no violation" in capsys.readouterr().out
-
-
 @pytest.mark.long
 def test_further_seeds_break_no_rule_and_meet_all_that_matters():
-    met = Counter()
-    for outcome in map(run_seed, range(5, effort(25, 100))):
-        assert not outcome.rule, f"python -m tests.lab.ring.groups --seed {outcome.seed}: {outcome.text}"
-        met += outcome.met
     wanted = (
         "merged views",
         "messages of lost members",
@@ -142,18 +129,7 @@ def test_further_seeds_break_no_rule_and_meet_all_that_matters():
         "flushes",
         "members that were too slow",
     )
-    assert all(met[name] for name in wanted), met
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("index", range(len(MUTANTS)), ids=[case_id(mutant) for mutant in MUTANTS])
-def test_a_mutant_is_found(index):
-    """The known seed comes first. The others are needed only after a change has shifted what the seeds do."""
-    mutant = MUTANTS[index]
-    others = range(1, 101)
-    assert breaks_its_known_seed(mutant) or any(broken_rule(index, seed) == mutant.origin for seed in others), (
-        "find a seed: python -m tests.known_seeds"
-    )
+    meet_all("groups", wanted, range(5, 101))
 
 
 def test_every_rule_has_a_mutant():

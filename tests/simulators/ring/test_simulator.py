@@ -1,6 +1,6 @@
-"""Whole clusters under virtual time: seeds, exact replay, the command line, and the API for users' tests.
+"""Whole clusters under virtual time: exact replay, the command line, and the API for users' tests.
 
-``python -m tests.lab.ring --seeds 1..2000 --budget-seconds 600`` hunts for longer than a test may.
+``python -m tests.sim ring --seeds 1..2000 --budget-seconds 600`` hunts for longer than a test may.
 """
 
 from __future__ import annotations
@@ -8,34 +8,19 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
-from tests.effort import FRESH_SEED, effort
 from tests.lab.ring.simulator.cluster import SimCluster
 from tests.lab.ring.simulator.host import SimNode
 from tests.lab.ring.simulator.options import Options, draw
-from tests.lab.ring.simulator.plugin import Plugin, no_plugins
+from tests.lab.ring.simulator.plugin import Plugin
 from tests.lab.ring.simulator.run import run
 from tests.lab.ring.tools.command import main
-from tests.seeds import run_seeds
 from vsync.testing.evs_views import Violation
 
 ROOT = Path(__file__).parents[3]
-NODES = (5, 3, 5, 4, 5, 2, 5, 7)  # by seed
-
-
-def test_seeds(record_property: Callable[[str, object], None]) -> None:
-    """Chaos, healing, and every property after every event."""
-    run_seeds(4, FRESH_SEED, "tests.lab.ring", no_plugins, NODES, record_property)
-
-
-@pytest.mark.long
-@pytest.mark.timeout(300)
-def test_many_seeds(record_property: Callable[[str, object], None]) -> None:
-    run_seeds(effort(12, 36), FRESH_SEED, "tests.lab.ring", no_plugins, NODES, record_property, jobs=2)
 
 
 class TestReplay:
@@ -48,7 +33,7 @@ class TestReplay:
         hashes = set()
         for salt in ("1", "2"):
             done = subprocess.run(
-                [sys.executable, "-m", "tests.lab.ring", "--seed", "3", "--nodes", "4"],
+                [sys.executable, "-m", "tests.sim", "ring", "--seed", "3", "--nodes", "4"],
                 cwd=ROOT,
                 env={**os.environ, "PYTHONHASHSEED": salt},
                 capture_output=True,
@@ -69,29 +54,29 @@ class Saboteur(Plugin):
 
 class TestCommandLine:
     def test_a_good_seed(self, capsys: pytest.CaptureFixture[str]) -> None:
-        assert main(["--seed", "2", "--nodes", "3"], "tests.lab.ring", lambda seed: ()) == 0
+        assert main(["--seed", "2", "--nodes", "3"], "tests.sim ring", lambda seed: ()) == 0
         out = capsys.readouterr().out.splitlines()
         assert out[0].startswith("seed 2, options: seed=2 nodes=3 ")
         assert out[-1].startswith("seed 2: ok; ")
         assert "trace " in out[-1]
 
     def test_a_broken_property_tells_a_story(self, capsys: pytest.CaptureFixture[str]) -> None:
-        assert main(["--seeds", "1..9", "--nodes", "3"], "tests.lab.ring", lambda seed: (Saboteur(),)) == 1
+        assert main(["--seeds", "1..9", "--nodes", "3"], "tests.sim ring", lambda seed: (Saboteur(),)) == 1
         out = capsys.readouterr().out
         assert "node 1" in out
         assert "node 3" in out
         assert "VIEW" in out
         assert "BROKEN TEST-1: node" in out
-        assert "again: python -m tests.lab.ring --seed 1 --nodes 3" in out
+        assert "again: python -m tests.sim ring --seed 1 --nodes 3" in out
 
     def test_a_budget_ends_a_hunt(self, capsys: pytest.CaptureFixture[str]) -> None:
         args = ["--seeds", "1..100000", "--nodes", "2", "--budget-seconds", "0.5"]
-        assert main(args, "tests.lab.ring", lambda seed: ()) == 0
+        assert main(args, "tests.sim ring", lambda seed: ()) == 0
         assert "no violation" in capsys.readouterr().out
 
     def test_the_trace_is_printed_on_request(self, capsys: pytest.CaptureFixture[str]) -> None:
         args = ["--seed", "1", "--nodes", "2", "--seconds", "0.3", "--trace"]
-        assert main(args, "tests.lab.ring", lambda seed: ()) == 0
+        assert main(args, "tests.sim ring", lambda seed: ()) == 0
         out = capsys.readouterr().out
         assert "start #1" in out
         assert " B\n" in out  # frames too
@@ -99,7 +84,7 @@ class TestCommandLine:
     @pytest.mark.parametrize("args", [["--seeds", "9..1"], ["--seeds", "x"], ["--nodes", "0"], ["--what"]])
     def test_wrong_arguments(self, args: list[str], capsys: pytest.CaptureFixture[str]) -> None:
         with pytest.raises(SystemExit) as caught:
-            main(args, "tests.lab.ring", lambda seed: ())
+            main(args, "tests.sim ring", lambda seed: ())
         assert caught.value.code == 2
         assert "usage:" in capsys.readouterr().err
 

@@ -18,7 +18,6 @@ from tests.lab.ring.simulator.run import run
 from tests.lab.ring.tools.command import main
 from tests.lab.ring.tools.seeds import STUCK, coverage, hunt
 from tests.lab.ring.tools.shrink import parse, shrink, spell
-from tests.seeds import run_seeds
 from vsync.testing.evs_views import ViewRules, Violation, _Configuration, _Process
 from vsync.types.views import Member, RingId
 from vsync.wire.frames import FrameType
@@ -92,37 +91,19 @@ class TestHunt:
         assert len(hunt(range(1, 30), 3, saboteurs).failed) == 1
 
     def test_the_command_that_repeats_a_seed_has_its_seconds(self, capsys: pytest.CaptureFixture[str]) -> None:
-        assert main(["--seeds", "1..30", "--nodes", "3", "--seconds", "1.5"], "tests.lab.ring", saboteurs) == 1
+        assert main(["--seeds", "1..30", "--nodes", "3", "--seconds", "1.5"], "tests.sim ring", saboteurs) == 1
         assert "--nodes 3 --seconds 1.5\n" in capsys.readouterr().out
 
     def test_numbers_of_nodes_by_seed(self) -> None:
         lines: list[str] = []
-        hunt(range(3, 6), (2, 4), no_plugins, chaos=200_000, told=lines.append)
-        hashes = [run(draw(seed, n, 200_000)).trace.hash for seed, n in ((3, 4), (4, 2), (5, 4))]
+        hunt(range(3, 6), None, no_plugins, chaos=200_000, told=lines.append)
+        hashes = [run(draw(seed, n, 200_000)).trace.hash for seed, n in ((3, 4), (4, 5), (5, 2))]
         assert [line.split()[-1] for line in lines] == hashes
 
     def test_a_run_that_does_not_end_is_named(self, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr("tests.lab.ring.tools.seeds.PATIENCE_S", 4.0)
         total = hunt(range(1, 5), 2, sleepers, jobs=2)
         assert total.rules == {total.failed[0]: STUCK}
-
-
-class TestSelection:
-    """What the suite runs of the seeds, as ``tests/seeds.py`` has it."""
-
-    def test_half_are_fixed_and_half_are_fresh(self) -> None:
-        told: dict[str, object] = {}
-        ran: list[int] = []
-        run_seeds(2, 7, "tests.lab.ring", lambda seed: ran.append(seed) or no_plugins(seed), (2,), told.__setitem__)
-        assert ran == [1, 1007, 2, 1008]
-        assert "seeds 1 to 2 and 1007 to 1008; no violation" in str(told["seeds"])
-
-    def test_a_failure_says_how_to_see_it_again(self) -> None:
-        told: dict[str, object] = {}
-        again = r"TEST-3.*\nagain: python -m tests.lab.ring --seed \d+ --nodes 3"
-        with pytest.raises(pytest.fail.Exception, match=again):
-            run_seeds(60, 0, "tests.lab.ring", saboteurs, (3,), told.__setitem__)
-        assert "BROKEN: [" in str(told["seeds"])
 
 
 class TestShrink:
@@ -149,7 +130,7 @@ class TestShrink:
             parse(text)
 
     def test_the_command_line_takes_them(self, capsys: pytest.CaptureFixture[str]) -> None:
-        assert main(["--options", "seed=3,nodes=2,chaos=300000,crash=1"], "tests.lab.ring", no_plugins) == 0
+        assert main(["--options", "seed=3,nodes=2,chaos=300000,crash=1"], "tests.sim ring", no_plugins) == 0
         assert "seed 3: ok" in capsys.readouterr().out
 
 

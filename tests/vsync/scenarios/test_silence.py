@@ -69,7 +69,7 @@ def test_no_silence_reaches_into_the_calm_phase():
 @pytest.mark.long
 @pytest.mark.parametrize("which", [["--seed", "9"], ["--seeds", "9..9", "--verbose"]], ids=str)
 def test_the_command_line(which, capsys):
-    assert main([*which, "--nodes", "3", "--silence", "4"], "tests.lab.ring", no_plugins) == 0
+    assert main([*which, "--nodes", "3", "--silence", "4"], "tests.sim ring", no_plugins) == 0
     assert run(draw(9, 3, silence=4 * SECOND)).trace.hash in capsys.readouterr().out
 
 

@@ -16,7 +16,7 @@ from dlm.client.session.with_blocks import sweep_blocks
 from tests.dlm.client.fakes import InThread
 from tests.dlm.client.loop_fake import opened
 from tests.in_loop import in_loop, turns
-from tests.lab.ring.mutants import FIRST
+from tests.lab.mutant import FIRST
 from tests.mutation import fails_with, reverted
 from tests.waiting import until
 

@@ -9,7 +9,7 @@ from dlm.table.copies import saved_table
 from dlm.table.failures import Failures
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
 from tests.lab.locks.programs.beliefs import would_be_valid
-from tests.lab.ring.mutants import FIRST
+from tests.lab.mutant import FIRST
 from tests.mutation import fails_with, reverted
 from vsync.testing.observations import Noted
 

@@ -10,7 +10,7 @@ from dlm.table.messages import Kind, decode
 from dlm.table.table import Table
 from tests.dlm.keeping import KEEP_S, LEASE_S
 from tests.dlm.raw_sessions import Raw, secret, stable_stage
-from tests.lab.ring.mutants import FIRST
+from tests.lab.mutant import FIRST
 from tests.mutation import fails_with, reverted
 
 KEEP_MS = round(KEEP_S * 1000)

@@ -1,4 +1,4 @@
-"""Faults that the seeds of ``python -m tests.lab.locks.swarm --full-stops`` have found."""
+"""Faults that the seeds of ``python -m tests.sim full-stops`` have found."""
 
 from dlm.table.copies.backlog import PORTION
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage

@@ -7,7 +7,7 @@ from dlm.table.copies import provisional
 from dlm.table.copies.lease import Lease
 from dlm.table.copies.table_copy import ProvisionalTable
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
-from tests.lab.ring.mutants import FIRST
+from tests.lab.mutant import FIRST
 from tests.lab.ring.simulator.former_release import FormerCore
 from tests.mutation import fails_with, reverted
 from vsync.store.store import Store

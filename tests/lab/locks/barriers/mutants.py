@@ -1,21 +1,13 @@
-"""Bugs on purpose in the rules for barriers. Do the seeds find them?
-
-python -m tests.lab.locks.barriers.mutants --seeds 1..100   how many of these seeds find each
-"""
+"""Bugs on purpose in the rules for barriers."""
 
 from __future__ import annotations
-
-import sys
-from collections.abc import Sequence
 
 from dlm.node.locks.operations import Operations
 from dlm.node.locks.replies import Replies
 from dlm.node.restarts.saving import Saving
 from dlm.table.grants import barriers
 from dlm.table.grants.resource import Resource
-from tests.lab.locks.barriers.seeds import run_seed
-from tests.lab.ring.mutants import Mutant
-from tests.lab.ring.tools.mutant_rates import print_rates
+from tests.lab.mutant import Mutant, episodes
 
 MUTANTS = (
     Mutant("a barrier opens without its last party", "BARRIER-EARLY",
@@ -24,9 +16,9 @@ MUTANTS = (
     Mutant("a party is granted like a request for NL", "TABLE",
         (Resource.fits, "_PERMIT_OR_PARTY", "PERMIT")),
     Mutant("the last party need not confirm its arrival", "BARRIER-DEAD",
-        (barriers.arrive, "if not confirms and", "if False and")),
+        (barriers.arrive, "if not confirms and", "if False and"), needs=episodes("crash_party")),
     Mutant("the last party confirms before all members have its request", "BARRIER-DEAD",
-        (Replies.outcome, " or effect.code == UNCONFIRMED", "")),
+        (Replies.outcome, " or effect.code == UNCONFIRMED", ""), needs=episodes("crash_party")),
     Mutant("a barrier stays in its generation", "BARRIER-ROUND",
         (barriers._open, "generation + 1", "generation")),
     Mutant("the parties of a double barrier do not learn the seats", "BARRIER-LEAVE",
@@ -34,25 +26,10 @@ MUTANTS = (
     Mutant("a party is told before all members have the opening", "BARRIER-TOGETHER",
         (barriers._open, "resource.context.history.wrote(resource, VALBLK)", "pass")),
     Mutant("a party times out after the barrier has counted it", "BARRIER-TOGETHER",
-        (Operations._time_out, "granted and not request.flags & PARTY", "granted")),
+        (Operations._time_out, "granted and not request.flags & PARTY", "granted"),
+        needs=episodes("race_timeouts")),
     Mutant("an evicted party arrives again", "BARRIER-TOGETHER",
         (Operations._end_busy, "elif handle.sent and", "elif False and")),
     Mutant("a saved table has waiting parties", "BARRIER-SAVED",
-        (Saving.pieces, "sum(table.dismissing_parties([]))", "pass")),
+        (Saving.pieces, "sum(table.dismissing_parties([]))", "pass"), needs=episodes("stop_around")),
 )  # fmt: skip
-
-
-def broken_rule(index: int, seed: int) -> str:
-    """Return the rule that this seed breaks because of ``MUTANTS[index]``; else empty."""
-    with MUTANTS[index].alive():
-        rule = run_seed(seed).rule
-    return rule if rule and not run_seed(seed).rule else ""
-
-
-def main(argv: Sequence[str] | None = None) -> int:
-    """Print which seeds find each mutant. Return 0 if all were found."""
-    return print_rates("tests.lab.locks.barriers.mutants", __doc__, argv, MUTANTS, broken_rule, 0)
-
-
-if __name__ == "__main__":
-    sys.exit(main())

@@ -5,11 +5,9 @@ BARRIER-DEAD  A party does not count if its node has crashed before the last par
 
 from __future__ import annotations
 
-import argparse
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from dataclasses import replace
-from functools import partial
 from random import Random
 
 from tests.lab.locks.barriers.world import World
@@ -17,14 +15,12 @@ from tests.lab.locks.facts import plan as facts
 from tests.lab.locks.programs.process import SECOND
 from tests.lab.locks.swarm.budgets import shrunk
 from tests.lab.locks.swarm.run import no_logged_errors
+from tests.lab.outcome import Outcome
 from tests.lab.ring.disks.faults import Faults
 from tests.lab.ring.simulator.run import seldom_collected
-from tests.lab.ring.tools.spread import Outcome, add_seed_options, print_outcomes, spread
-from vsync.helpers.option_types import SEED
 from vsync.testing.evs_views import Violation
 from vsync.types.views import QuorumConfig
 
-PROG = "python -m tests.lab.locks.barriers"
 EPISODES = (
     "power_cut", "crash", "stop", "partition", "isolate", "downgrade", "suspend", "kill_party", "meet",
     "cut_opening", "race_timeouts", "rejoin", "crash_party", "stop_around",
@@ -147,17 +143,4 @@ def run_seed(seed: int, trace: Callable[[str], None] | None = None) -> Outcome:
             rule, text = found.rule, str(found)
         finally:
             world.close()
-    return Outcome(seed, rule, text, world.met, time.process_time() - began, plan.options.quorum.policy)
-
-
-def main(argv: Sequence[str] | None = None) -> int:
-    """Run the command. Return 0 if no seed has broken a rule."""
-    parser = argparse.ArgumentParser(prog=PROG, description=__doc__)
-    add_seed_options(parser, 200)
-    parser.add_argument("--seed", type=SEED, metavar="N", help="run this seed alone, and show its plan")
-    parser.add_argument("--trace", action="store_true", help="show each fault, view and result")
-    args = parser.parse_args(argv)
-    if args.seed is not None:
-        print(draw(args.seed))
-    seeds = args.seeds if args.seed is None else [args.seed]
-    return print_outcomes(spread(partial(run_seed, trace=print if args.trace else None), seeds, args.jobs), PROG)
+    return Outcome(seed, rule, text, world.met, time.process_time() - began)

@@ -1,21 +1,13 @@
-"""Bugs on purpose in the rules for stored facts (``vsync.store``). Do the seeds find them?
-
-python -m tests.lab.locks.facts.mutants --seeds 1..100   how many of these seeds find each
-"""
+"""Bugs on purpose in the rules for stored facts (``vsync.store``)."""
 
 from __future__ import annotations
-
-import sys
-from collections.abc import Sequence
 
 from dlm.node.locks import deferred_replies
 from dlm.node.transitions import Transitions
 from dlm.table.copies import surviving_state
 from dlm.table.copies.keep_time import KeepTime
 from dlm.table.facts import Facts
-from tests.lab.locks.facts.seeds import run_seed
-from tests.lab.ring.mutants import FIRST, Mutant
-from tests.lab.ring.tools.mutant_rates import print_rates
+from tests.lab.mutant import FIRST, Mutant, episodes
 from vsync.store import copies
 from vsync.store.store import Store
 
@@ -34,41 +26,28 @@ MUTANTS = (
     # rule 4
     Mutant("the copy with the highest position continues, whatever its view", "FACT-LOST",
         (copies.choose, "max(stamps.values(), default=EMPTY)",
-            "max(stamps.values(), default=EMPTY, key=lambda stamp: stamp.position)")),
+            "max(stamps.values(), default=EMPTY, key=lambda stamp: stamp.position)"),
+        needs=episodes("split_disks")),
     Mutant("facts continue without a quorum of copies", "FACT-LOST",
-        (copies._have_all_changes, FIRST, "return True")),
+        (copies._have_all_changes, FIRST, "return True"), needs=episodes("lose")),
     Mutant("last_man_standing takes a majority of old copies", "FACT-LOST",
-        (copies._have_all_changes, "if not any(", "if True or not any(")),
+        (copies._have_all_changes, "if not any(", "if True or not any("), needs=episodes("shrink")),
     # rule 5
     Mutant("a copy of the facts proves that no lock needs a recovery", "FACT-RECOVERY",
-        (surviving_state.empty_view, "if had_table and", "if False and")),
+        (surviving_state.empty_view, "if had_table and", "if False and"), needs=episodes("abandon")),
     Mutant("stored facts count as a saved table", "GRANT-Q2",
-        (KeepTime._wait_in, "if decision.with_table:", "if decision.sources:")),
+        (KeepTime._wait_in, "if decision.with_table:", "if decision.sources:"),
+        needs=episodes("cut_short", "abandon")),
     # rule 6
     Mutant("votes change before the facts are stored", "FACT-LOST",
-        (Store.allows_votes, FIRST, "return True")),
+        (Store.allows_votes, FIRST, "return True"), needs=episodes("outvote")),
     Mutant("a refused RESUME proves that a fact was written", "FACT-LOST",
-        (deferred_replies._why_no_proof, FIRST, "return ''")),
+        (deferred_replies._why_no_proof, FIRST, "return ''"), needs=episodes("cut_short")),
     Mutant("all nodes with the highest stamp build the table", "TABLE",
         (Transitions._start_over, FIRST,
             "me, facts = self._node.replica.me, decision.facts\n"
             "    said = {node: e.announcements.get(self._node.store.key) for node, e in view.entries.items()}\n"
             "    if facts.source and said[me] == said[facts.source]:\n"
-            "        decision = ViewDecision(displaced=decision.displaced, facts=facts._replace(source=me))")),
+            "        decision = ViewDecision(displaced=decision.displaced, facts=facts._replace(source=me))"),
+        needs=episodes("strand")),
 )  # fmt: skip
-
-
-def broken_rule(index: int, seed: int) -> str:
-    """Return the rule that this seed breaks because of ``MUTANTS[index]``; else empty."""
-    with MUTANTS[index].alive():
-        rule = run_seed(seed).rule
-    return rule if rule and not run_seed(seed).rule else ""
-
-
-def main(argv: Sequence[str] | None = None) -> int:
-    """Print which seeds find each mutant. Return 0 if all were found."""
-    return print_rates("tests.lab.locks.facts.mutants", __doc__, argv, MUTANTS, broken_rule, 0)
-
-
-if __name__ == "__main__":
-    sys.exit(main())

@@ -1,21 +1,13 @@
-"""Bugs on purpose in the rules for semaphores (docs/design/semaphores.md). Do the seeds find them?
-
-python -m tests.lab.locks.semaphores.mutants --seeds 1..100   how many of these seeds find each
-"""
+"""Bugs on purpose in the rules for semaphores (docs/design/semaphores.md)."""
 
 from __future__ import annotations
-
-import sys
-from collections.abc import Sequence
 
 from dlm.node.locks.operations import Operations
 from dlm.node.locks.parked_locks import ParkedLocks
 from dlm.node.restarts.saving import Saving
 from dlm.table.grants import permits
 from dlm.table.table import Table
-from tests.lab.locks.semaphores.seeds import run_seed
-from tests.lab.ring.mutants import FIRST, Mutant
-from tests.lab.ring.tools.mutant_rates import print_rates
+from tests.lab.mutant import FIRST, Mutant, episodes
 
 MUTANTS = (
     Mutant("permits: there is one too many", "N1",
@@ -27,31 +19,15 @@ MUTANTS = (
     Mutant("permits: a taken one becomes private", "N2",
         (Table._review_shared, "permits.anchored_gate(self, key) is None", "True")),
     Mutant("permits: the last waiter is served first", "N3",
-        (permits._first_waiter, "in gate.waiting", "in reversed(gate.waiting)")),
+        (permits._first_waiter, "in gate.waiting", "in reversed(gate.waiting)"), needs=episodes("queue_up")),
     Mutant("permits: that of a failed node is not handed on", "N3",
         (permits.review_all, FIRST, "return")),
     Mutant("permits: an overdue one does not yield to a waiter", "N3",
-        (ParkedLocks.run, "modes.add(EX)", "pass")),
+        (ParkedLocks.run, "modes.add(EX)", "pass"), needs=episodes("strand_holder")),
     Mutant("permits: a waiter of a smaller size holds up the others", "N4",
-        (permits._first_waiter, "in gate.waiting", "in gate.waiting[:1]")),
+        (permits._first_waiter, "in gate.waiting", "in gate.waiting[:1]"), needs=episodes("queue_up")),
     Mutant("permits: the anchors are saved", "N6",
         (Saving.pieces, "sum(table.removing_anchors([]))", "pass")),
     Mutant("permits: a restart of all nodes forgets the size", "N7",
-        (permits.restore_anchors, FIRST, "return")),
+        (permits.restore_anchors, FIRST, "return"), needs=episodes("outlast_stop")),
 )  # fmt: skip
-
-
-def broken_rule(index: int, seed: int) -> str:
-    """Return the rule that this seed breaks because of ``MUTANTS[index]``; else empty."""
-    with MUTANTS[index].alive():
-        rule = run_seed(seed).rule
-    return rule if rule and not run_seed(seed).rule else ""
-
-
-def main(argv: Sequence[str] | None = None) -> int:
-    """Print which seeds find each mutant. Return 0 if all were found."""
-    return print_rates("tests.lab.locks.semaphores.mutants", __doc__, argv, MUTANTS, broken_rule, 0)
-
-
-if __name__ == "__main__":
-    sys.exit(main())

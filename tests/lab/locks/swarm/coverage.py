@@ -1,6 +1,6 @@
 """Which statements of the lock service do seeds of the swarm and of the recipes not reach?
 
-    python -m tests.lab.locks.swarm.coverage --jobs 2
+    python -m tests.sim coverage --jobs 2
 
 Only statements in functions count: all others run when their module is imported, whatever the seeds do.
 """
@@ -10,7 +10,6 @@ from __future__ import annotations
 import argparse
 import ast
 import gc
-import sys
 from collections.abc import Iterator, Sequence
 from functools import cache
 from importlib import import_module
@@ -129,11 +128,9 @@ def unreached(seeds: Sequence[int], jobs: int = 1, enough: float = 1.0) -> tuple
     return sorted(left), len(every)
 
 
-def main(argv: Sequence[str] | None = None) -> int:
+def main(argv: Sequence[str], prog: str) -> int:
     """Print what is left. Return 0 if the seeds reach ``GOAL``."""
-    parser = argparse.ArgumentParser(
-        prog="python -m tests.lab.locks.swarm.coverage", description=__doc__.splitlines()[0]
-    )
+    parser = argparse.ArgumentParser(prog=f"python -m {prog}", description=__doc__.splitlines()[0])
     add_seed_options(parser, 300)
     args = parser.parse_args(argv)
     left, count = unreached(args.seeds, args.jobs)
@@ -143,7 +140,3 @@ def main(argv: Sequence[str] | None = None) -> int:
     share = 1 - len(left) / count
     print(f"{len(args.seeds)} seeds reach {count - len(left)} of {count} statements: {share:.1%}")
     return 0 if share >= GOAL else 1
-
-
-if __name__ == "__main__":
-    sys.exit(main())

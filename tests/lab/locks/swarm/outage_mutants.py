@@ -1,4 +1,4 @@
-"""A bug for each rule of suspended and overdue locks. Their seeds run as with ``--outages``."""
+"""A bug for each rule of suspended and overdue locks."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from dlm.table.copies import saved_table
 from dlm.table.copies.state_transfer import Donor
 from dlm.table.grants.overdue import Overdue
 from dlm.table.lockspaces import Spaces
-from tests.lab.ring.mutants import FIRST, Mutant
+from tests.lab.mutant import FIRST, Mutant
 
 OF_OUTAGES = (
     # M8 and M27: the library

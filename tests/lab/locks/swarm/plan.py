@@ -9,9 +9,8 @@ from dlm.table.lockspace_options import Options as SpaceOptions
 from tests.lab.locks.programs.habits import CACHING, CONVERTING, HEALTHY, Habits
 from tests.lab.locks.random_clients import LockOptions
 from tests.lab.locks.swarm.budgets import LARGE_VALUES, SMALL_CAPS, Budgets, draw_budgets
-from tests.lab.locks.swarm.full_stops.scripts import Script, draw_script, with_rare_parts
+from tests.lab.locks.swarm.full_stops.scripts import Script, draw_script
 from tests.lab.locks.swarm.overload.scripts import (
-    CONTENDING,
     NODES,
     SCALE,
     SCALED,
@@ -45,16 +44,15 @@ _OUTAGES = (
 )  # fmt: skip
 _PROGRAMS_ALONE = 0.06  #: the share of seeds that have only programs
 _KEPT = 0.15  #: the share of seeds that have a keep time
-_CONTENDING = 0.3  #: of the seeds with overload
 _LIMITED = 0.2  #: the share of all seeds in which programs use ``max_hold``
-_OPTS_IN = 7  #: ``locks.answer`` changes in one of so many seeds
-_MIXED = 5  #: one of so many seeds with a keep time has a node of the last release
+_OPTS_IN = 0.15  #: the share of seeds in which ``locks.answer`` changes
+_MIXED = 0.2  #: the share of seeds with a keep time that have a node of the last release
 _SICK = 0.08  #: the share of seeds without episodes that have sick hosts
 _STALLS = 0.1  #: the share of seeds with a keep time in which a majority stalls, and nothing else fails
 _FULL_STOPS = 0.03  #: the share of all seeds in which all nodes, or a majority, are stopped
 _WITH_OUTAGES = 0.04  #: the share of all seeds in which outages outlast the keep time
-_SHORT_MEMORY, _PINNED = 0.03, 4_000  #: the share of seeds with a memory limit, above those that tests name
-_OVERLOAD = 0.01  #: the share of seeds with slow CPUs and a burst, also above ``_PINNED``
+_SHORT_MEMORY = 0.03  #: the share of seeds with a memory limit
+_OVERLOAD = 0.01  #: the share of seeds with slow CPUs and a burst
 _RANDOM_FAULTS, _PLANNED = 0.2, 0.35  #: shares of those seeds; the others have disasters
 _YOUNG = 0.5  #: the share of planned seeds that end with a restart right after a burst of grants
 _RESTARTED_FIRST = 0.6  #: with ``kept``, the share of seeds with disasters whose locks have all been resumed before
@@ -120,24 +118,22 @@ class Plan:
 
 def draw_plan(seed: int, kept: bool = False) -> Plan:
     """Return the plan of a seed. Some have a keep time; with ``kept`` all."""
-    if Random(f"swarm/full stop/{seed}").random() < _FULL_STOPS:
-        return draw_full_stop(seed)
-    if Random(f"swarm/outages113/{seed}").random() < _WITH_OUTAGES:
-        return draw_outages(seed)
-    if seed > _PINNED and Random(f"swarm/memory/{seed}").random() < _SHORT_MEMORY:
-        return draw_short_memory(seed)
-    if seed > _PINNED and Random(f"swarm/overload/{seed}").random() < _OVERLOAD:
-        return draw_overload(seed)
-    plan = _draw_plan(seed, kept)
+    rng = Random(f"swarm/{seed}")
+    for share, draw in (
+        (_FULL_STOPS, draw_full_stop), (_WITH_OUTAGES, draw_outages), (_SHORT_MEMORY, draw_short_memory),
+        (_OVERLOAD, draw_overload),
+    ):  # fmt: skip
+        if rng.random() < share:
+            return draw(seed)
+    plan = _draw_plan(seed, kept, rng)
     has_disasters = plan.episodes and not plan.planned
-    if kept and has_disasters and Random(f"swarm/moves1124/{seed}").random() < _RESTARTED_FIRST:
+    if kept and has_disasters and rng.random() < _RESTARTED_FIRST:
         plan = replace(plan, episodes=("rolling_restart", *plan.episodes))
-    return _with_hold_limits(_with_young_locks(plan))
+    return _with_hold_limits(_with_young_locks(plan, rng), rng)
 
 
-def _with_young_locks(plan: Plan) -> Plan:
+def _with_young_locks(plan: Plan, rng: Random) -> Plan:
     """End some planned runs with a restart right after a burst of grants, at a node with room for few tickets."""
-    rng = Random(f"swarm/young/{plan.seed}")
     if not plan.planned or rng.random() >= _YOUNG:
         return plan
     budgets = {**plan.budgets, "dlm.protocol.restart_limits.MAX_TICKETS_PER_NODE": rng.choice([1, 4, 100])}
@@ -146,8 +142,8 @@ def _with_young_locks(plan: Plan) -> Plan:
 
 def draw_short_memory(seed: int) -> Plan:
     """Return a run with kept locks, in which the programs of ordinary users fill the daemons' memory."""
-    rng = Random(f"swarm/memory/plan/{seed}")
-    plan = draw_outages(seed) if rng.random() < 0.25 else _draw_plan(seed, kept=True)
+    rng = Random(f"swarm/memory/{seed}")
+    plan = draw_outages(seed) if rng.random() < 0.25 else _draw_plan(seed, kept=True, rng=rng)
     assert plan.locks.programs is not None
     locks = replace(plan.locks, programs=replace(plan.locks.programs, other_users=0.9))
     budgets = {name: value for name, value in plan.budgets.items() if name not in SMALL_CAPS}
@@ -157,11 +153,9 @@ def draw_short_memory(seed: int) -> Plan:
 
 def draw_overload(seed: int) -> Plan:
     """Return a run with the settings of ``vsync init``, slow CPUs, and a burst beside a few healthy programs."""
-    rng = Random(f"swarm/overload/plan/{seed}")
+    rng = Random(f"swarm/overload/{seed}")
     script = draw_overload_script(rng)
-    if Random(f"swarm/overload/contention/{seed}").random() < _CONTENDING:
-        script = replace(script, calls=script.calls + CONTENDING)
-    plan = _with_episodes(_with_kept_locks(_draw(seed), rng), rng, planned=True)
+    plan = _with_episodes(_with_kept_locks(_draw(seed, rng), rng), rng, planned=True)
     hop = rng.choice([200, 1_000])
     ring = replace(
         plan.ring, nodes=len(NODES), timing=Settings().timing, links=LinkOptions(hop // 2, hop),
@@ -177,8 +171,7 @@ def draw_overload(seed: int) -> Plan:
     )  # fmt: skip
 
 
-def _with_hold_limits(plan: Plan) -> Plan:
-    rng = Random(f"swarm/limits9639/{plan.seed}")
+def _with_hold_limits(plan: Plan, rng: Random) -> Plan:
     if rng.random() >= _LIMITED:
         return plan
     assert plan.locks.programs is not None
@@ -186,23 +179,22 @@ def _with_hold_limits(plan: Plan) -> Plan:
     return replace(plan, locks=replace(plan.locks, programs=programs))
 
 
-def _draw_plan(seed: int, kept: bool) -> Plan:
-    rng = Random(f"swarm/keep/{seed}")
+def _draw_plan(seed: int, kept: bool, rng: Random) -> Plan:
     if rng.random() >= _KEPT and not kept:
-        return _with_sick_hosts(_draw(seed))
-    plan, kind = _with_kept_locks(_draw(seed), rng), rng.random()
-    if (stalls := Random(f"swarm/stall/{seed}")).random() < _STALLS:
-        return _with_stalls(plan, stalls)
+        return _with_sick_hosts(_draw(seed, rng), rng)
+    plan, kind = _with_kept_locks(_draw(seed, rng), rng), rng.random()
+    if rng.random() < _STALLS:
+        return _with_stalls(plan, rng)
     if kind < _RANDOM_FAULTS:
-        return _with_sick_hosts(plan)
+        return _with_sick_hosts(plan, rng)
     return _with_episodes(plan, rng, planned=kind < _RANDOM_FAULTS + _PLANNED)
 
 
 def draw_full_stop(seed: int) -> Plan:
     """Return a short run in which a few programs hold locks while all nodes, or a majority, are restarted."""
-    rng = Random(f"swarm/full stop/plan/{seed}")
-    script = with_rare_parts(draw_script(rng), Random(f"swarm/full stop/rare/{seed}"))
-    plan = _with_episodes(_with_kept_locks(_draw(seed), rng), rng, planned=False)
+    rng = Random(f"swarm/full stop/{seed}")
+    script = draw_script(rng)
+    plan = _with_episodes(_with_kept_locks(_draw(seed, rng), rng), rng, planned=False)
     hop = TOKEN // (script.nodes * rng.choice([10, 20, 40]))
     # Most of the time the nodes only wait. An idle token then rests for as long as the lease allows.
     timing = replace(plan.ring.timing, hold=36_000, token_retransmit=49_000, keep=LEASE * script.keep_leases)
@@ -233,13 +225,13 @@ def draw_full_stop(seed: int) -> Plan:
         budgets=budgets, mixed=False,
         agents=script.has_fencing, remote=bool(programs.remote), opts_in=False, owned=False,
     )  # fmt: skip
-    return _with_hold_limits(plan)
+    return _with_hold_limits(plan, rng)
 
 
 def draw_outages(seed: int) -> Plan:
     """Return a run with outages that outlast the keep time. Most holders have no rival."""
-    rng = Random(f"swarm/outages/plan/{seed}")
-    plan = _with_episodes(_with_kept_locks(_draw(seed), rng), rng, planned=False)
+    rng = Random(f"swarm/outages/{seed}")
+    plan = _with_episodes(_with_kept_locks(_draw(seed, rng), rng), rng, planned=False)
     hop = TOKEN // rng.choice([30, 60, 120])
     timing = replace(plan.ring.timing, hold=36_000, token_retransmit=49_000, keep=2 * LEASE)
     ring = replace(plan.ring, nodes=3, timing=timing, links=LinkOptions(hop // 2, hop), quorum=QuorumConfig())
@@ -257,12 +249,11 @@ def draw_outages(seed: int) -> Plan:
         budgets=budgets, owned=len(spaces) > 1, remote=True, opts_in=False, episodes=(),
         outages=tuple(rng.choices(_OUTAGES, k=2)),
     )  # fmt: skip
-    return _with_hold_limits(plan)
+    return _with_hold_limits(plan, rng)
 
 
-def _with_sick_hosts(plan: Plan) -> Plan:
+def _with_sick_hosts(plan: Plan, rng: Random) -> Plan:
     """Give some runs sick hosts, and the lease and the links with which a healthy majority keeps its locks."""
-    rng = Random(f"swarm/sick/{plan.seed}")
     if rng.random() >= _SICK:
         return plan
     assert plan.locks.programs is not None
@@ -344,20 +335,19 @@ def _with_kept_locks(plan: Plan, rng: Random) -> Plan:
         tasks=1, holders=1, counting=rng.choice([0.0, 0.5]), periodic=plan.seed % 4 == 0,
         keeping_clients=rng.choice([0.0, 0.5]), one_address=rng.choice([0.0, 0.5, 1.0]),
         batch=rng.choice([1, 2, 128, 128]), moving_together=rng.choice([1, 1, 8]),
-        handshake=Random(f"swarm/handshake/{plan.seed}").choice([0, LEASE // 500, LEASE // 50]),
+        handshake=rng.choice([0, LEASE // 500, LEASE // 50]),
     )  # fmt: skip
     locks = replace(plan.locks, programs=programs, interval=3 * plan.locks.interval)
     if rng.random() < 0.7:  # with fencing or recovery no lock is kept
         plan = replace(plan, habit="", created=plan.created._replace(fencing=False, recovery=False))
         locks = replace(locks, space=locks.space._replace(fencing=False, recovery=False))
-    plan = replace(plan, mixed=plan.seed % _MIXED == 2)
+    plan = replace(plan, mixed=rng.random() < _MIXED)
     return replace(
         plan, ring=ring, locks=locks, acting=3 * plan.acting, remote=plan.remote or bool(programs.remote)
     )
 
 
-def _draw(seed: int) -> Plan:
-    rng = Random(f"swarm/{seed}")
+def _draw(seed: int, rng: Random) -> Plan:
     focus = rng.choice(_FOCUSES)
     agents = "restart" in focus or rng.random() < 0.35
     habit = "fencing" if "restart" in focus else rng.choice([*[""] * 8, "recovery", "fencing" * agents])
@@ -368,7 +358,7 @@ def _draw(seed: int) -> Plan:
         start=WARM if rng.random() < 0.9 else 0,
         ring=ring,
         locks=_draw_locks(ring, _draw_options(focus, agents, rng), rng),
-        budgets=draw_budgets(Random(f"swarm/budgets/{seed}")),
+        budgets=draw_budgets(rng),
         turn=max(rng.choice([TOKEN // 1000, TOKEN // 100, TOKEN // 20]), walk // 20),
         walk=walk,
         spaces=rng.choice([("s",), ("s",), ("s",), ("default", "s"), ("default", "s", "t"), ("default",)]),
@@ -384,7 +374,7 @@ def _draw(seed: int) -> Plan:
         owned=rng.random() < 0.15,
         agents=agents,
         remote=rng.random() < 0.3,
-        opts_in=seed % _OPTS_IN == 4,
+        opts_in=rng.random() < _OPTS_IN,
     )
     plan = replace(plan, locks=replace(plan.locks, programs=_draw_programs(plan)))
     if rng.random() < _PROGRAMS_ALONE:
@@ -462,7 +452,7 @@ def _draw_ring(seed: int, focus: tuple[str, ...], rng: Random) -> Options:
         evidence=rng.choice([0.0, 1.0, 1.0, 1.0]),
         packet_bytes=rng.choice([60_000, 60_000, 60_000, 400]),
         send_queue=rng.choice([4_096, 4_096, 4]),
-        messages_per_visit=Random(f"swarm/visit/{seed}").choice([512, 512, 512, 512, 512, 3]),
+        messages_per_visit=rng.choice([512, 512, 512, 512, 512, 3]),
         quorum=QuorumConfig(auto_tie_breaker=nodes % 2 == 0),
         crash=crash,
         leave=leave,

@@ -144,13 +144,6 @@ _STATES = {
 }
 
 
-def report(met: Counter[str]) -> list[str]:
-    """Return a line for each rare state, and for each excuse that a loss has needed. Without a keep time, none."""
-    losses = sorted(what for what in met if what.startswith(("loss: ", "final loss: ")))
-    states = [what for kind, states in _STATES.items() if met[kind] for what in states if what not in losses]
-    return [f"{met[what]:8} {what}" for what in (*states, *losses)] if states else []
-
-
 def gaps(met: Counter[str]) -> list[str]:
     """Return what the seeds have not exercised, although there were enough of them."""
     kinds = [kind for kind in _STATES if met[kind] >= ENOUGH_SEEDS]

@@ -7,7 +7,7 @@ import signal
 import time
 import traceback
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 
@@ -19,6 +19,7 @@ from tests.lab.ring.faults.nemesis import Nemesis
 from tests.lab.ring.simulator.cluster import SimCluster
 from tests.lab.ring.simulator.deadline import Deadline
 from tests.lab.ring.simulator.run import seldom_collected
+from tests.lab.ring.trace import story
 from vsync.testing.evs_views import Violation
 
 SECOND = 1_000_000
@@ -49,23 +50,23 @@ def run_seed(seed: int, kept: bool = False) -> Outcome:
 
 
 def run_full_stop(seed: int) -> Outcome:
-    """The same for a seed of ``--full-stops``."""
+    """The same for a seed with a full stop."""
     return run_plan(draw_full_stop(seed))
 
 
 def run_outages(seed: int) -> Outcome:
-    """The same for a seed of ``--outages``."""
+    """The same for a seed with outages."""
     return run_plan(draw_outages(seed))
 
 
-def run_plan(plan: Plan) -> Outcome:
-    """The same for a plan."""
+def run_plan(plan: Plan, trace: Callable[[str], None] | None = None) -> Outcome:
+    """The same for a plan. ``trace`` gets the timeline."""
     began, rule, text = time.process_time(), "", ""
     has_short_pauses = plan.ring.timing.keep and plan.overload is None  # that has the real timers
     polls = SHORT_POLLS if plan.overload is None else {}
     with seldom_collected(), shrunk(SHORT_PAUSES if has_short_pauses else {}), shrunk(plan.budgets):
         swarm = SwarmPlugin(plan)
-        cluster = SimCluster(options=plan.ring, plugins=[swarm], keep_events=1)
+        cluster = SimCluster(options=plan.ring, plugins=[swarm], keep_events=None if trace else 1)
         try:
             with watchdog(), no_logged_errors(), reporting(level_of(plan.seed)), shrunk(polls):
                 _run(cluster, swarm)
@@ -76,6 +77,8 @@ def run_plan(plan: Plan) -> Outcome:
         finally:
             for plugin in cluster.plugins:
                 plugin.close()
+    if trace:
+        trace("\n".join(story(cluster.trace, plan.ring.nodes, 10**9)))
     granted = swarm.granted + (swarm.programs.granted if swarm.programs else 0)
     cpu, events = time.process_time() - began, cluster.scheduler.steps
     met = swarm.programs.met if swarm.programs else Counter()

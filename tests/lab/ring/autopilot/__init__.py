@@ -4,5 +4,5 @@ A ``host`` runs the real supervisor and search, and its ``member`` the real mana
 ``runtime`` and ``disk``. The nodes are real cores (``ring``). ``faults`` disturbs the ``world``. ``founding_rules``
 and ``member_rules`` judge each step, and ``outcome`` judges the end.
 
-    python -m tests.lab.ring.autopilot --seeds 1..200
+    python -m tests.sim autopilot --seeds 1..200
 """

@@ -1,22 +1,19 @@
-"""Bugs on purpose in the decisions of autopilot. Do the seeds find them?
+"""Bugs on purpose in the decisions of autopilot.
 
-    python -m tests.lab.ring.autopilot.mutants --seeds 1..20   how many of these seeds find each
-
-Each mutant fixes some options of the plan, so that its case is frequent and no seed has to be remembered.
+Each mutant fixes some options of the plan, so that its case is frequent.
 """
 
 from __future__ import annotations
 
-import sys
-from collections.abc import Sequence
+from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
 
+from tests.lab.mutant import Change, Mutant
+from tests.lab.outcome import Outcome
 from tests.lab.ring.autopilot.plan import Plan, draw
 from tests.lab.ring.autopilot.seeds import run_seed
-from tests.lab.ring.mutants import Change, Mutant
 from tests.lab.ring.simulator.options import SECOND
-from tests.lab.ring.tools.mutant_rates import print_rates
 from vsync.cluster.keystore.contents import KeyStore
 from vsync.cluster.management.autopilot import duties, non_voters, rules, seeker
 from vsync.cluster.management.autopilot.duties import Duties
@@ -37,6 +34,9 @@ class PlannedMutant(Mutant):
 
     def plan(self, seed: int) -> Plan:
         return replace(draw(seed), **self._options)
+
+    def run(self, seed: int, usual: Callable[[int], Outcome]) -> Outcome:
+        return run_seed(self.plan(seed))
 
 
 def _founding(*faults: str, **more: Any) -> _Options:
@@ -252,20 +252,3 @@ MUTANTS = (
     PlannedMutant("a stopping voter does not wait for the stops of the standbys", "AUTO-STANDBY", _TOGETHER,
         (Duties.keep_quorum, "Announcements(me, SETTLE_S)", "Announcements(me, 0)")),
 )  # fmt: skip
-
-
-def broken_rule(index: int, seed: int) -> str:
-    """Return the rule that this seed breaks because of ``MUTANTS[index]``; else empty."""
-    mutant = MUTANTS[index]
-    with mutant.alive():
-        rule = run_seed(mutant.plan(seed)).rule
-    return rule if rule and not run_seed(mutant.plan(seed)).rule else ""
-
-
-def main(argv: Sequence[str] | None = None) -> int:
-    """Print which seeds find each mutant. Return 0 if all were found."""
-    return print_rates("tests.lab.ring.autopilot.mutants", __doc__, argv, MUTANTS, broken_rule, 20)
-
-
-if __name__ == "__main__":
-    sys.exit(main())

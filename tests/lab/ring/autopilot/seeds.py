@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import argparse
 import logging
 import time
 import traceback
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from functools import partial
 from unittest.mock import patch
 
+from tests.lab.outcome import Outcome
 from tests.lab.ring.autopilot.disk import StatedCase
 from tests.lab.ring.autopilot.endings import Endings
 from tests.lab.ring.autopilot.faults import Faults
@@ -20,13 +19,11 @@ from tests.lab.ring.autopilot.routine import Routine
 from tests.lab.ring.autopilot.world import World
 from tests.lab.ring.simulator.options import SECOND
 from tests.lab.ring.simulator.run import seldom_collected
-from tests.lab.ring.tools.spread import Outcome, add_seed_options, print_outcomes, spread
 from vsync.cluster.management.autopilot import duties
 from vsync.cluster.seeds import supervisor
-from vsync.helpers.option_types import SEED
 from vsync.testing.evs_views import Violation
 
-__all__ = ["Outcome", "Workload", "main", "play", "run_seed"]
+__all__ = ["Outcome", "Workload", "play", "run_seed"]
 
 
 class Workload:
@@ -97,17 +94,3 @@ def run_seed(
     except Exception as error:  # noqa: BLE001 - a search of many seeds must name the seed
         rule, text = "EVS-E28", f"EVS-E28: {''.join(traceback.format_exception(error)[-4:])}"
     return Outcome(world.plan.seed, rule, text, world.met, time.process_time() - began)
-
-
-def main(
-    argv: Sequence[str] | None = None, prog: str = "tests.lab.ring.autopilot", workload: type[Workload] = Workload
-) -> int:
-    """Run the command. Return 0 if no seed has broken a rule."""
-    parser = argparse.ArgumentParser(prog=f"python -m {prog}", description=__doc__)
-    add_seed_options(parser, 200)
-    parser.add_argument("--seed", type=SEED, metavar="N", help="run this seed alone, and show each step")
-    args = parser.parse_args(argv)
-    seeds, tell = (args.seeds, None) if args.seed is None else ([args.seed], print)
-    if args.seed is not None:
-        print(draw(args.seed))
-    return print_outcomes(spread(partial(run_seed, workload=workload, tell=tell), seeds, args.jobs), parser.prog)

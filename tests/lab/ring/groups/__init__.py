@@ -3,5 +3,5 @@
 ``rules`` judges the streams of members, and ``histories`` the calls on a dictionary. ``workload`` runs
 groups in the simulator. ``storm`` runs programs with groups and a dictionary on real nodes.
 
-    python -m tests.lab.ring.groups --seeds 1..200
+    python -m tests.sim groups --seeds 1..200
 """

@@ -1,17 +1,8 @@
-"""Bugs on purpose in process groups, one or more for each rule. Do the seeds find them?
-
-python -m tests.lab.ring.groups.mutants                  each with the seed that is known to find it
-python -m tests.lab.ring.groups.mutants --seeds 1..200   how many of these seeds find each
-"""
+"""Bugs on purpose in process groups, one or more for each rule."""
 
 from __future__ import annotations
 
-import sys
-from collections.abc import Sequence
-
-from tests.lab.ring.groups.seeds import run_seed
-from tests.lab.ring.mutants import FIRST, Mutant
-from tests.lab.ring.tools.mutant_rates import print_rates
+from tests.lab.mutant import FIRST, Mutant
 from vsync.services.groups.deferred_work import Backlog
 from vsync.services.groups.stream import Merge, Stream
 from vsync.services.groups.table import Table
@@ -40,19 +31,3 @@ MUTANTS = (
     Mutant("messages of lost members are dropped", "CPG-SAFE",
         (Table.hand_out, " or group.lost.get(key)", "")),
 )  # fmt: skip
-
-
-def broken_rule(index: int, seed: int) -> str:
-    """Return the rule that this seed breaks because of ``MUTANTS[index]``; else empty."""
-    with MUTANTS[index].alive():
-        rule = run_seed(seed).rule
-    return rule if rule and not run_seed(seed).rule else ""
-
-
-def main(argv: Sequence[str] | None = None) -> int:
-    """Print which seeds find each mutant. Return 0 if all were found."""
-    return print_rates("tests.lab.ring.groups.mutants", __doc__, argv, MUTANTS, broken_rule, 0)
-
-
-if __name__ == "__main__":
-    sys.exit(main())

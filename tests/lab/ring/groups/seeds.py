@@ -2,22 +2,20 @@
 
 from __future__ import annotations
 
-import argparse
-from collections.abc import Sequence
+from collections.abc import Callable
 from dataclasses import replace
 from random import Random
 from unittest.mock import patch
 
+from tests.lab.outcome import Outcome
 from tests.lab.ring.groups.divisions import Divisions
 from tests.lab.ring.groups.workload import GroupPlugin
 from tests.lab.ring.simulator.options import LinkOptions, Options, draw
 from tests.lab.ring.simulator.plugin import Plugin
 from tests.lab.ring.simulator.run import run
-from tests.lab.ring.tools.spread import Outcome, add_seed_options, print_outcomes, spread
-from vsync.helpers.option_types import SEED
+from tests.lab.ring.trace import story
 from vsync.ring.ordering import token_hold
 
-PROG = "python -m tests.lab.ring.groups"
 ACTIONS = 200  #: in one run; a quarter of them beside bursts
 
 
@@ -37,26 +35,15 @@ def options(seed: int) -> Options:
     )  # fmt: skip
 
 
-def run_seed(seed: int) -> Outcome:
-    """Run one seed."""
+def run_seed(seed: int, trace: Callable[[str], None] | None = None) -> Outcome:
+    """Run one seed. ``trace`` gets the timeline."""
     chosen, has_divisions = options(seed), seed % 3 > 0
     interval = chosen.chaos // (ACTIONS // 4 if has_divisions else ACTIONS)
     groups = GroupPlugin(seed, interval, overflows=seed % 10 == 5)
     drivers: list[Plugin] = [Divisions(seed, [groups.burst])] if has_divisions else []
     # This workload seldom reaches the true threshold.
     with patch.object(token_hold, "SERIES", 1 if seed % 5 == 4 else token_hold.SERIES):
-        result = run(chosen, (groups, *drivers), 1)
-    found = result.violation
-    return Outcome(seed, found.rule if found else "", str(found or ""), groups.met, result.cpu)
-
-
-def main(argv: Sequence[str] | None = None) -> int:
-    """Run the command. Return 0 if no seed has broken a rule."""
-    parser = argparse.ArgumentParser(prog=PROG, description=__doc__)
-    add_seed_options(parser, 200)
-    parser.add_argument("--seed", type=SEED, metavar="N", help="run this seed alone, and show its options")
-    args = parser.parse_args(argv)
-    seeds = args.seeds if args.seed is None else [args.seed]
-    if args.seed is not None:
-        print(" ".join(options(args.seed).lines()))
-    return print_outcomes(spread(run_seed, seeds, args.jobs), PROG)
+        result = run(chosen, (groups, *drivers), None if trace else 1)
+    if trace:
+        trace("\n".join(story(result.trace, chosen.nodes, 10**9)))
+    return result.outcome()._replace(met=groups.met)

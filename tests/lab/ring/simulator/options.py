@@ -112,6 +112,11 @@ def quiet(seed: int = 0, nodes: int = 5, timing: Timing | None = None) -> Option
     return Options(seed=seed, nodes=nodes, timing=timing or UNKEPT)
 
 
+def usual_nodes(seed: int) -> int:
+    """Return the number of nodes of a seed, unless a test or an option names another."""
+    return (5, 3, 5, 4, 5, 2, 5, 7)[seed % 8]
+
+
 def draw(seed: int, nodes: int, chaos: int | None = None, silence: int = 0) -> Options:
     """The options of seed ``seed``; ``chaos`` in µs overrides the drawn length.
 

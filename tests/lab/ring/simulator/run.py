@@ -11,6 +11,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from random import Random
 
+from tests.lab.outcome import Outcome
 from tests.lab.ring.bounds import check_installed, delivery, idle, idle_after_loss, idle_safe, views
 from tests.lab.ring.faults.key_stores import KeyStores
 from tests.lab.ring.faults.manual_membership import Words
@@ -56,6 +57,11 @@ class Result:
     fired: Counter[Cell]  #: faults at one frame (``frame_faults``)
     measured: Measured  #: what ``tests.lab.ring.bounds`` bounds: how much, and its bound
     counted: Counter[str]  #: see ``SimCluster``
+
+    def outcome(self) -> Outcome:
+        """Return the part that all simulators have."""
+        found = self.violation
+        return Outcome(self.options.seed, found.rule if found else "", str(found or ""), self.counted, self.cpu)
 
     def line(self) -> str:
         """One line for people."""

@@ -1,17 +1,8 @@
-"""Bugs on purpose in the rules for replicated states. Do the seeds find them?
-
-python -m tests.lab.ring.states.mutants                  each with the seed that is known to find it
-python -m tests.lab.ring.states.mutants --seeds 1..100   how many of these seeds find each
-"""
+"""Bugs on purpose in the rules for replicated states."""
 
 from __future__ import annotations
 
-import sys
-from collections.abc import Sequence
-
-from tests.lab.ring.mutants import FIRST, Mutant
-from tests.lab.ring.states.seeds import run_seed
-from tests.lab.ring.tools.mutant_rates import print_rates
+from tests.lab.mutant import FIRST, Mutant, episodes
 from vsync.replicas.applier import Applier
 from vsync.replicas.own_calls import Outbox
 from vsync.services.states import log
@@ -24,26 +15,28 @@ from vsync.store.store import Store
 #: A mutant counts only if it breaks the rule that it names, and not because it makes something hang or raise.
 MUTANTS = (
     Mutant("states: one disk confirms a write", "STATE-ORDER",
-        (Store._count, "self.is_quorum(", "bool(")),
+        (Store._count, "self.is_quorum(", "bool("), needs=episodes("split_disks")),
     Mutant("states: programs see entries before they are confirmed", "STATE-ORDER",
         (Log._apply, "self._actions.append((position, size, action))",
-            "self._actions.appendleft((0, size, action)); self._release()")),
+            "self._actions.appendleft((0, size, action)); self._release()"), needs=episodes("split_disks")),
     Mutant("states: the copy with the highest position continues", "STATE-ORDER",
-        (log.start_of, "best = newest_usable(view, key)", "best = max(stamps.values(), key=lambda x: x[1])")),
+        (log.start_of, "best = newest_usable(view, key)", "best = max(stamps.values(), key=lambda x: x[1])"),
+        needs=episodes("split_disks")),
     Mutant("states: a view continues without a quorum of copies", "STATE-ORDER",
-        (copies._have_all_changes, FIRST, "return True")),
+        (copies._have_all_changes, FIRST, "return True"), needs=episodes("blank")),
     Mutant("states: last_man_standing takes a majority of old copies", "STATE-STALE",
-        (copies._have_all_changes, "if not any(", "if True or not any(")),
+        (copies._have_all_changes, "if not any(", "if True or not any("), needs=episodes("shrink")),
     Mutant("states: a blank disk counts beside an older copy", "STATE-ORDER",
-        (copies.choose, " <= best.view", "")),
+        (copies.choose, " <= best.view", ""), needs=episodes("blank")),
     Mutant("states: a start without proof is not recorded", "STATE-EMPTY",
-        (Catalog.begin_view, FIRST, "doubt = ''")),
+        (Catalog.begin_view, FIRST, "doubt = ''"), needs=episodes("reform")),
     Mutant("states: a name that may have been lost begins empty", "STATE-EMPTY",
-        (Catalog.why_lost, "else self.doubt", "else ''")),
+        (Catalog.why_lost, "else self.doubt", "else ''"), needs=episodes("reform")),
     Mutant("states: votes change before the states are stored", "STATE-STALE",
-        (Store.allows_votes, FIRST, "return True")),
+        (Store.allows_votes, FIRST, "return True"), needs=episodes("outvote")),
     Mutant("states: a node is ready without its copy", "STATE-OUTDATED",
-        (Store.attach, "copy.stamp, copy.is_new", "copy.stamp or Stamp((0, 0), 0), copy.is_new")),
+        (Store.attach, "copy.stamp, copy.is_new", "copy.stamp or Stamp((0, 0), 0), copy.is_new"),
+        needs=episodes("renew_disks")),
     Mutant("states: rows are stored while blocks are missing", "STATE-COPY",
         (OwnCopy.write, "not blocks.missing and ", "")),
     Mutant("states: a read asks no other node", "STATE-STALE",
@@ -51,31 +44,15 @@ MUTANTS = (
     Mutant("states: a read does not wait for the position that a quorum names", "STATE-STALE",
         (Reads._count, "max(1, *self._answers.values())", "1")),
     Mutant("states: a repeated batch is stored again", "STATE-ONCE",
-        (Catalog._write, "and serial <= last[0]", "and False")),
+        (Catalog._write, "and serial <= last[0]", "and False"), needs=episodes("overtake")),
     Mutant("states: the batch of a forgotten writer is stored again", "STATE-ONCE",
         (Catalog._write, "seen < state.forgotten", "False")),
     Mutant("states: a forgotten writer repeats a batch that a checkpoint has", "STATE-ONCE",
-        (Outbox.on_load, 'plan["forgotten"] > batch.seen', "False")),
+        (Outbox.on_load, 'plan["forgotten"] > batch.seen', "False"), needs=episodes("crowd")),
     Mutant("states: a refusal is final although an earlier attempt may count", "STATE-ONCE",
-        (Outbox._refuse, "if batch.forms:", "if False:")),
+        (Outbox._refuse, "if batch.forms:", "if False:"), needs=episodes("overtake")),
     Mutant("states: a checkpoint frees the log of the previous one", "STATE-ERROR",
         (Catalog._seal, "up_to=previous.base", "up_to=base")),
     Mutant("states: a success is confirmed without a verdict", "STATE-RESULT",
-        (Applier.is_settled, FIRST, "return index <= self.index")),
+        (Applier.is_settled, FIRST, "return index <= self.index"), needs=episodes("dispute")),
 )  # fmt: skip
-
-
-def broken_rule(index: int, seed: int) -> str:
-    """Return the rule that this seed breaks because of ``MUTANTS[index]``; else empty."""
-    with MUTANTS[index].alive():
-        rule = run_seed(seed).rule
-    return rule if rule and not run_seed(seed).rule else ""
-
-
-def main(argv: Sequence[str] | None = None) -> int:
-    """Print which seeds find each mutant. Return 0 if all were found."""
-    return print_rates("tests.lab.ring.states.mutants", __doc__, argv, MUTANTS, broken_rule, 0)
-
-
-if __name__ == "__main__":
-    sys.exit(main())

@@ -1,4 +1,4 @@
-"""The command line of the simulator, shared by ``python -m tests.lab.ring`` and ``python -m tests.lab.locks``."""
+"""The options of ``python -m tests.sim ring`` and ``python -m tests.sim locks``."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import argparse
 import time
 from collections.abc import Sequence
 
-from tests.lab.ring.simulator.options import SECOND, Options, draw
+from tests.lab.ring.simulator.options import SECOND, Options, draw, usual_nodes
 from tests.lab.ring.simulator.run import Result, run
 from tests.lab.ring.tools.seeds import Plugins, bounds, counts, coverage, hunt
 from tests.lab.ring.tools.shrink import parse, shrink, spell
@@ -24,7 +24,7 @@ def main(argv: Sequence[str] | None, prog: str, plugins: Plugins) -> int:
     silence = round(args.silence * SECOND)
     if args.seeds is not None:
         return _hunt(args, prog, plugins, chaos, silence)
-    options = args.options or draw(args.seed, args.nodes, chaos, silence)
+    options = args.options or draw(args.seed, args.nodes or usual_nodes(args.seed), chaos, silence)
     print(f"seed {options.seed}, options: {' '.join(options.lines())}", flush=True)
     result = run(options, plugins(options.seed), None if args.trace else 4_000)
     if args.trace:
@@ -64,7 +64,7 @@ def _hunt(args: argparse.Namespace, prog: str, plugins: Plugins, chaos: int | No
         print("\n".join(bounds(total.measured)))
     if total.failed:
         seed = total.failed[0]
-        options = draw(seed, args.nodes, chaos, silence)
+        options = draw(seed, args.nodes or usual_nodes(seed), chaos, silence)
         print(f"seed {seed}, options: {' '.join(options.lines())}")
         _tell(run(options, plugins(seed)), prog, _again(seed, args))
     print(total.line())
@@ -75,7 +75,8 @@ def _again(seed: int, args: argparse.Namespace) -> str:
     """Return the arguments that repeat the run of this seed."""
     seconds = "" if args.seconds is None else f" --seconds {args.seconds}"
     silence = f" --silence {args.silence}" if args.silence else ""
-    return f"--seed {seed} --nodes {args.nodes}{seconds}{silence}"
+    nodes = f" --nodes {args.nodes}" if args.nodes else ""
+    return f"--seed {seed}{nodes}{seconds}{silence}"
 
 
 def _parse(argv: Sequence[str] | None, prog: str) -> argparse.Namespace:
@@ -87,7 +88,7 @@ def _parse(argv: Sequence[str] | None, prog: str) -> argparse.Namespace:
     which.add_argument("--seed", type=SEED, default=1, help="run this seed (default 1)")
     which.add_argument("--seeds", type=_range, metavar="A..B", help="run the seeds A to B, both included")
     which.add_argument("--options", type=_options, metavar="K=V,...", help="a run as --shrink spells it")
-    parser.add_argument("--nodes", type=whole(1, 16), default=5, help="number of nodes, 1 to 16 (default 5)")
+    parser.add_argument("--nodes", type=whole(1, 16), help="number of nodes, 1 to 16 (default: by the seed)")
     parser.add_argument(
         "--seconds", type=duration(), help="virtual seconds of chaos (default: drawn from the seed)"
     )

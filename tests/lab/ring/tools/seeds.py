@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from tests.lab.ring.frame_faults import ACTIONS, CELLS, NEVER_SENT, POINTLESS, SIDES, STATES, TYPES, Cell
-from tests.lab.ring.simulator.options import draw
+from tests.lab.ring.simulator.options import draw, usual_nodes
 from tests.lab.ring.simulator.plugin import Plugin
 from tests.lab.ring.simulator.run import Measured, run
 
@@ -52,22 +52,20 @@ class Sum:
 
 def hunt(
     seeds: Sequence[int],
-    nodes: int | Sequence[int],
+    nodes: int | None,
     plugins: Plugins,
     *,
     chaos: int | None = None,
     silence: int = 0,
     jobs: int = 1,
     until: float | None = None,
-    least: int = 0,
     keep_going: bool = False,
     told: Callable[[str], None] | None = None,
 ) -> Sum:
-    """Run seeds, in order, until one fails (or ``keep_going``) or ``until`` (``time.monotonic``) has come,
-    not before ``least`` seeds have been run.
+    """Run seeds, in order, until one fails (or ``keep_going``) or ``until`` (``time.monotonic``) has come.
 
-    ``nodes``: how many; of a sequence each seed takes the one at its place modulo the length. If ``jobs`` is more
-    than 1, ``plugins`` must be a function that another process can import, and a run that does not end is noticed.
+    Without ``nodes``, each seed has its usual number. If ``jobs`` is more than 1, ``plugins`` must be a function
+    that another process can import, and a run that does not end is noticed.
     """
     total = Sum()
     one = partial(_one, nodes=nodes, plugins=plugins, chaos=chaos, silence=silence)
@@ -86,14 +84,13 @@ def hunt(
             total.rules[found.seed] = found.rule
             if not keep_going:
                 break
-        if until is not None and time.monotonic() > until and total.seeds >= least:
+        if until is not None and time.monotonic() > until:
             break
     return total
 
 
-def _one(seed: int, nodes: int | Sequence[int], plugins: Plugins, chaos: int | None, silence: int) -> _Found:
-    count = nodes if isinstance(nodes, int) else nodes[seed % len(nodes)]
-    result = run(draw(seed, count, chaos, silence), plugins(seed), 1)
+def _one(seed: int, nodes: int | None, plugins: Plugins, chaos: int | None, silence: int) -> _Found:
+    result = run(draw(seed, nodes or usual_nodes(seed), chaos, silence), plugins(seed), 1)
     rule = result.violation.rule if result.violation else ""
     return _Found(seed, result.line(), rule, result.cpu, result.fired, result.measured, result.counted)
 

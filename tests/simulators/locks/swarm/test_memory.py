@@ -4,13 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from tests.lab.locks.swarm.plan import draw_short_memory
-from tests.lab.locks.swarm.run import run_plan
+from tests.sim.checks import meet_all
 
 
 @pytest.mark.long
 def test_the_first_seeds_refuse_locks_and_break_no_rule():
-    outcomes = [run_plan(draw_short_memory(seed)) for seed in (*range(1, 8), 14)]
-    assert not [f"--memory --seed {each.seed}: {each.text}" for each in outcomes if each.rule]
-    assert any(each.counted["lock refused for lack of memory"] for each in outcomes)
-    assert any(each.counted["value refused for lack of memory"] for each in outcomes)
+    meet_all("memory", ("lock refused for lack of memory", "value refused for lack of memory"), range(1, 61))

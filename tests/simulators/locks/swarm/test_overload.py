@@ -2,27 +2,19 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from dataclasses import replace
 from statistics import median
 
 import pytest
 
-from tests.lab.locks.swarm.command import PROG, main
 from tests.lab.locks.swarm.overload.callers import Greedy
 from tests.lab.locks.swarm.overload.scripts import NODES, SCALE, SCALED, SECOND, Overload
-from tests.lab.locks.swarm.plan import draw_overload
-from tests.lab.locks.swarm.rare_states import ENOUGH_SEEDS, OVERLOAD_SEED, OVERLOAD_STATES
-from tests.lab.locks.swarm.run import run_plan, run_seed
+from tests.lab.locks.swarm.plan import draw_overload, draw_plan
+from tests.lab.locks.swarm.rare_states import OVERLOAD_STATES
+from tests.lab.locks.swarm.run import run_plan
 from tests.lab.ring.simulator.options import LinkOptions
 from tests.lab.ring.simulator.slow_cpu import CpuOptions
-
-
-def test_the_command_counts_requests_that_wait(capsys):
-    assert main(["--overload", "--seeds", "1..1"]) == 0
-    counts = {line[9:]: int(line[:8]) for line in capsys.readouterr().out.splitlines()[:-1]}
-    assert counts[OVERLOAD_SEED] == 1
-    assert counts["requests waited at the node"] > 0
+from tests.sim.checks import meet_all
 
 
 @pytest.mark.long
@@ -33,25 +25,13 @@ def test_a_seed_repeats_itself():
 @pytest.mark.long
 @pytest.mark.timeout(600)
 def test_the_first_seeds_reach_every_state():
-    met = Counter()
-    for seed in range(1, ENOUGH_SEEDS + 1):
-        outcome = run_plan(draw_overload(seed))
-        assert not outcome.rule, f"{PROG} --overload --seed {seed}: {outcome.text}"
-        met += outcome.met
-        if all(met[state] for state in OVERLOAD_STATES):
-            break
-    assert not [state for state in OVERLOAD_STATES if not met[state]]
+    meet_all("overload", OVERLOAD_STATES)
 
 
 @pytest.mark.long
 def test_tiny_budgets_let_requests_wait_in_ordinary_seeds():
-    met, states = Counter(), ("requests waited in the window", "requests waited at the node")
-    for seed in range(1, 101):
-        met += run_seed(seed).met
-        if all(met[state] for state in states):
-            break
-    assert not met[OVERLOAD_SEED]
-    assert all(met[state] for state in states)
+    seeds = (seed for seed in range(1, 101) if not draw_plan(seed).overload)
+    meet_all("swarm", ("requests waited in the window", "requests waited at the node"), seeds)
 
 
 def steady_burst(cpu, programs, has_window, load, seconds):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import sys
 from collections import Counter
-from collections.abc import Callable
 
 import pytest
 
@@ -13,14 +12,13 @@ from tests.lab.ring.faults.key_stores import KeyStores, managed
 from tests.lab.ring.simulator.options import draw
 from tests.lab.ring.simulator.run import run
 from tests.lab.ring.tools.shrink import spell
-from tests.seeds import SEEDS
 from vsync.services.status import MANAGEMENT_VERBS
 
 
 def check(seed: int) -> None:
     options = managed(draw(seed, (1, 2, 3, 1, 4)[seed % 5]))
     violation = run(options).violation
-    assert violation is None, f"{violation}\nagain: python -m tests.lab.ring --options {spell(options)}"
+    assert violation is None, f"{violation}\nagain: python -m tests.sim ring --options {spell(options)}"
 
 
 @pytest.mark.long
@@ -56,9 +54,8 @@ def test_each_change_comes_into_force_and_each_management_verb_is_refused(monkey
 
 
 @pytest.mark.long
-def test_fresh_seeds_break_no_rule(record_property: Callable[[str, object], None]) -> None:
+def test_fresh_seeds_break_no_rule() -> None:
     seeds = range(1_000 + FRESH_SEED, 1_000 + effort(15, 60) + FRESH_SEED)
-    record_property(SEEDS, f"managed clusters: seeds {seeds[0]} to {seeds[-1]}")
     for seed in seeds:
         check(seed)
 

@@ -9,7 +9,7 @@ from dlm.client.session.keeping.keeps import Keeps
 from dlm.node.locks import kept_locks
 from dlm.node.locks.kept_locks import KeptLocks
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
-from tests.lab.ring.mutants import FIRST
+from tests.lab.mutant import FIRST
 from tests.lab.ring.simulator.host import SESSION
 from tests.mutation import reverted
 

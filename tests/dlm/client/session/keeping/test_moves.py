@@ -10,7 +10,7 @@ from dlm.node.locks.kept_locks import KeptLocks
 from dlm.node.requests import lock_requests
 from dlm.table.grants import kept_locks
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
-from tests.lab.ring.mutants import FIRST
+from tests.lab.mutant import FIRST
 from tests.mutation import fails_with, reverted
 
 

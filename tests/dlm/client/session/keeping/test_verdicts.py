@@ -29,7 +29,7 @@ from tests.dlm.client.session.keeping.faults import (
 )
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
 from tests.lab.locks.programs.beliefs import would_be_valid
-from tests.lab.ring.mutants import FIRST
+from tests.lab.mutant import FIRST
 from tests.mutation import fails_with, reverted
 
 # -- the rule

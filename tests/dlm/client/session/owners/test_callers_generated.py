@@ -1,4 +1,4 @@
-"""Generated programs keep the two rules, and the generator notices when a rule is broken."""
+"""The generator of callers notices when one of the two rules is broken."""
 
 import functools
 import logging
@@ -10,14 +10,13 @@ from dlm.client.session.owners import callers
 from dlm.client.session.owners.callers import Caller
 from dlm.recipes.lock_object import LockObject
 from tests.dlm.client.embedded import single_node
-from tests.effort import FRESH_SEED, effort
 from tests.mutation import fails_with, reverted
 
 pytest.importorskip("greenlet")
 
 from tests.dlm.client.session.owners.generator.programs import HOSTS, KINDS, STYLES, compose
 from tests.dlm.client.session.owners.generator.world import check
-from tests.lab.ring.mutants import Mutant
+from tests.lab.mutant import Mutant
 
 pytestmark = pytest.mark.long
 
@@ -58,12 +57,6 @@ def search(node, *parts, programs, rule):
             others.append(error)
     if others:
         pytest.fail(str(others[0]))
-
-
-def test_generated_programs_keep_the_rules(node):
-    first = FRESH_SEED
-    for seed in range(first, first + effort(200, 3000)):
-        check(node, seed)
 
 
 def test_a_seed_repeats_its_steps(node):

@@ -49,7 +49,10 @@ class Script:
 
 def draw_script(rng: Random) -> Script:
     """Draw a script. About half of them have no fault, because those allow the strictest judgement."""
+    return _with_rare_parts(_draw_usual(rng), rng)
 
+
+def _draw_usual(rng: Random) -> Script:
     def sometimes(share: float, words: tuple[str, ...]) -> str:
         return rng.choice(words) if rng.random() < share else ""
 
@@ -76,7 +79,7 @@ def draw_script(rng: Random) -> Script:
     )  # fmt: skip
 
 
-def with_rare_parts(script: Script, rng: Random) -> Script:
+def _with_rare_parts(script: Script, rng: Random) -> Script:
     """Sometimes draw one of the stories that independent choices would hardly ever give."""
     kind = rng.random()
     if kind < 0.05:

@@ -1,4 +1,4 @@
-"""A bug for each rule against overload. Their seeds run as with ``--overload``.
+"""A bug for each rule against overload.
 
 The bugs that only lower the rate have scripted bursts in ``tests/simulators/locks/swarm/test_overload.py``.
 """
@@ -8,24 +8,25 @@ from __future__ import annotations
 from dlm.client.session.core.base_session import BaseSession, Window
 from dlm.node.service import DlmService
 from dlm.table.copies.outbox import Outbox
-from tests.lab.ring.mutants import FIRST, Mutant
+from tests.lab.mutant import FIRST, Mutant
 from vsync.core.core import Core
 from vsync.core.overload import Admission
 
 OF_OVERLOAD = (
     # the node
     Mutant("overload: a node takes on every request", "CALM",
-        (Admission.must_wait, FIRST, "return False")),
+        (Admission.must_wait, FIRST, "return False"), needs=lambda plan: not plan.overload.has_window),
     Mutant("overload: the allowance never shrinks", "CALM",
         (Admission.visit, "max(min(fits, most), LEAST)", "max(min(fits, most), self.allowance)")),
     Mutant("overload: the allowance may fall to zero", "FAIR",
-        (Admission.visit, "max(min(fits, most), LEAST)", "min(fits, most)")),
+        (Admission.visit, "max(min(fits, most), LEAST)", "min(fits, most)"),
+        needs=lambda plan: plan.overload.cpu.has_quota and plan.overload.clump == 400),
     Mutant("overload: users do not take turns", "TURNS",
         (Admission.take, "key=self._got.__getitem__", "key=lambda user: -self._got[user]")),
     Mutant("overload: releases count as new work", "EXEMPT",
         (DlmService.new_work, '"count"):', '"count", "unlock"):')),
     Mutant("overload: the withdrawal of a multi-lock is no work", "TURNS",
-        (DlmService.new_work, ', "unlock_all"):', ",):")),
+        (DlmService.new_work, ', "unlock_all"):', ",):"), needs=lambda plan: "multi" in plan.overload.calls),
     Mutant("overload: a KEEP counts as new work", "EXEMPT",
         (DlmService.new_work, '"count"):', '"count", "keep"):')),
     Mutant("overload: a release overtakes the requests of its session", "ORDER",
@@ -37,7 +38,8 @@ OF_OVERLOAD = (
     Mutant("overload: the token rests while requests wait for it", "PROGRESS",
         (Core._call_token, FIRST, "return")),
     Mutant("overload: the outbox is not paced", "CALM",
-        (Outbox.flush, FIRST, "self.is_paced = False")),
+        (Outbox.flush, FIRST, "self.is_paced = False"),
+        needs=lambda plan: plan.overload.loses_quorum and not plan.overload.has_window),
     # the library
     Mutant("overload: the window is unlimited", "RELEASE",
         (Window.has_room, FIRST, "return True")),

@@ -74,7 +74,7 @@ def draw_overload_script(rng: Random) -> Overload:
         programs=programs,
         are_remote=rng.random() < 0.25,
         has_window=rng.random() < 0.7,
-        calls=rng.choice(_CALLS),
+        calls=rng.choice(_CALLS) + (CONTENDING if rng.random() < 0.3 else ()),
         load=rng.choice([3, 4] if slowness > 1 else [2]),
         duration=3 * SECOND,
         clump=rng.choice([10, 10, 100, 400]),

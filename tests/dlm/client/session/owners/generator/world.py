@@ -30,7 +30,7 @@ def check(node, seed):
     world.run()
     if world.failures:
         steps = "\n".join(world.steps)
-        command = f"python -m {__package__} --seeds {seed}"
+        command = f"python -m tests.sim callers --seed {seed}"
         raise AssertionError(f"{world.failures[0]}\n\n{world.source}\nSteps:\n{steps}\n\nRepeat it with: {command}")
     return world
 

@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import argparse
 import logging
-import os
 import re
-import sys
 import tempfile
+from collections.abc import Sequence
 from pathlib import Path
 
 from tests.fuzz import (  # noqa: F401
@@ -25,14 +24,14 @@ from tests.fuzz.traffic import story
 TARGETS = {re.sub(r"\B([A-Z])", r"-\1", kind.__name__).lower(): kind for kind in Target.__subclasses__()}
 
 
-def main() -> int:
-    parser = argparse.ArgumentParser("python -m tests.fuzz", description=__doc__)
+def main(argv: Sequence[str], prog: str) -> int:
+    parser = argparse.ArgumentParser(f"python -m {prog}", description=__doc__)
     parser.add_argument("targets", nargs="*", help=f"default: {', '.join(TARGETS)}")
     parser.add_argument("--share", type=float, default=1, help="of the inputs of a full run (default: 1)")
     parser.add_argument("--seed", type=int, default=1, help="1 or more (default: 1)")
     parser.add_argument("--findings", type=Path, default=Path("fuzz-findings"), help="folder for failed cases")
     parser.add_argument("--repeat", type=Path, metavar="FILE", help="run one failed case, with its traceback")
-    args = parser.parse_args()
+    args = parser.parse_args(argv)
     names = [args.repeat.name.rpartition("-")[0]] if args.repeat else args.targets or list(TARGETS)
     if unknown := set(names) - set(TARGETS):
         parser.error(f"there is no target {min(unknown)!r}")
@@ -52,9 +51,3 @@ def main() -> int:
         for name in names
     ]
     return 0 if all(clean) else 1
-
-
-if __name__ == "__main__":
-    if os.environ.get("PYTHONHASHSEED") != "0":  # the order of sets would change the branches that are counted
-        os.execve(sys.executable, sys.orig_argv, os.environ | {"PYTHONHASHSEED": "0"})
-    sys.exit(main())

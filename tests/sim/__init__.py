@@ -1,0 +1,1 @@
+"""The registry of the simulators, and their command. See docs/simulators.md."""
