@@ -24,7 +24,6 @@ settings.register_profile("search", deadline=None, derandomize=False, suppress_h
 settings.register_profile("repeat", settings.get_profile("search"), derandomize=True, database=None)
 settings.load_profile("repeat")
 
-SEEDS = "seeds"  #: the property of a test's report that says which seeds it ran (``tests/seeds.py``)
 THOROUGH_TIMEOUT_FACTOR = 10  #: thorough searches do up to thirty times the usual work
 
 
@@ -102,13 +101,7 @@ def failed_if_skipped(report):
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
-    """Print the seeds, even if all tests passed, so that a run can be repeated from its log."""
-    reports = [r for kind in ("passed", "failed") for r in terminalreporter.stats.get(kind, ())]
-    lines = [str(value) for r in reports if r.when == "call" for name, value in r.user_properties if name == SEEDS]
-    if lines:
-        terminalreporter.section("simulated")
-        for line in lines:
-            terminalreporter.line(line)
+    """Print the seed, even if all tests passed, so that a run can be repeated from its log."""
     terminalreporter.line(f"TEST_SEED={FRESH_SEED}")
 
 

@@ -37,9 +37,8 @@ def test_the_first_seeds_break_no_rule_and_meet_all_that_matters():
 
 @pytest.mark.long
 def test_members_crash_at_each_step_of_a_handover():
-    met = met_by(
-        "autopilot", [seed for seed in range(1, 400) if "interrupt_handover" in draw(seed).scaling_faults][:16]
-    )
+    seeds = [seed for seed in range(1, 400) if "interrupt_handover" in draw(seed).scaling_faults]
+    met = met_by("autopilot", seeds[:16])
     assert all(met[f"crash at step {step} of a handover"] for step in (1, 2, 3, 4)), met
 
 

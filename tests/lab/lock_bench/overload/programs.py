@@ -1,4 +1,4 @@
-"""The bodies of the greedy program and of other users' holders. They also run with the library of 0.6.0."""
+"""The bodies of the greedy program and of other users' holders. They also run with the last release."""
 
 from __future__ import annotations
 

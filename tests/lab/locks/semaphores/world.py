@@ -14,6 +14,7 @@ from typing import Any
 
 from dlm import errors
 from dlm.client.aio.recipes import AsyncPermit, AsyncSemaphore
+from dlm.node.locks.handles import Handle
 from dlm.node.service import DlmService
 from dlm.protocol.modes import PERMIT
 from dlm.protocol.permits import MISMATCH, Size
@@ -71,8 +72,16 @@ class World(facts.World):
         return (self.lockers[config.node],)
 
     def started(self, node: SimNode) -> None:
-        """Look into the table that it has saved."""
+        """Count the requests that it repeats, and look into the table that it has saved."""
         super().started(node)
+        replies = self.lockers[node.id].replies
+        repeat = replies.repeat_permit
+
+        def counted(handle: Handle) -> None:
+            self.met["void request repeated"] += 1
+            repeat(handle)
+
+        replies.repeat_permit = counted
         if (saved := self.lockers[node.id].saving.table) is not None:
             sum(saved.load(table := Table(node.id)))
             self.met["saved table read"] += 1

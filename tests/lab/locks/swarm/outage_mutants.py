@@ -120,7 +120,8 @@ OF_OUTAGES = (
         (ParkedLocks._time_over, "if not lock.kept.keep_ms:", "if False:"),
         (Overdue.add, FIRST, "if since == NOT_TIMED: return")),
     Mutant("late: taking a keep time away is two steps", "UNWANTED",
-        (KeptLocks._view_for_replacing, FIRST, "return 0")),
+        (KeptLocks._reduce_to_ticket, FIRST,
+            "if self.step_back(handle): return self._send_keep(handle, rid, ticket, 0)")),
     Mutant("late: a graceful stop gives no keep time to a lock with a ticket", "HELD",
         (Keeps.needs_longer, FIRST, "if not kept.keep_us: return False")),
 )  # fmt: skip
