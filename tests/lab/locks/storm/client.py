@@ -58,11 +58,6 @@ SPACE_ERRORS = (dlm.NoSuchSpace, dlm.SpaceBusy)  #: the lockspace has been relea
 MILLION = 1_000_000
 
 
-def _internal(owner: object, name: str) -> Any:
-    """Return an internal member. A trial also uses the library of 0.6.0, in which it has no underscore."""
-    return getattr(owner, f"_{name}" if hasattr(owner, f"_{name}") else name)
-
-
 class Session(NamedTuple):
     """A session with one node."""
 
@@ -184,7 +179,7 @@ class Grip:
                     self._book.write(What.LOST, handle=self._handle, reason=reason, deadline=self._deadline())
                 return False
             self._lost = ""
-            is_kept = bool(_internal(self.held, "kept_until")())
+            is_kept = bool(self.held._kept_until())
             state = KEPT * is_kept + MOVED * (self.held._session.channel is not self._channel)
             self._book.write(What.SEEN, t, handle=self._handle, deadline=deadline, value=state)
             return True
@@ -217,8 +212,8 @@ class Grip:
         The keep time counts only if the client cannot give it up.
         """
         generation, deadline = self.held._session.channel.lease_deadline()
-        leased_until = deadline if generation == _internal(self.held, "generation") else 0
-        return max(leased_until, _internal(self.held, "kept_until")() * self._for_good)
+        leased_until = deadline if generation == self.held._generation else 0
+        return max(leased_until, self.held._kept_until() * self._for_good)
 
     # -- the register; it may be used after a loss, which the fence must detect
 
@@ -296,7 +291,7 @@ class Worker:
         """Do rounds until ``stopping``."""
         while not self.stopping:
             session = self._session
-            if session is not None and session.moves and (now := _internal(session.locks, "connection").session):
+            if session is not None and session.moves and (now := session.locks._connection.session):
                 session = self._session = session._replace(node=now.channel.welcome["node"]["name"])
             if session is None or (session.locks.closed and not self._waits_for_move()):
                 self._connect()
@@ -318,9 +313,9 @@ class Worker:
                 if self._moves:
                     locks = dlm.connect(url, name=name, patience=0)
                 else:
-                    locks = _internal(dlm.Client, "over")(ipc.connect(url, name))
+                    locks = dlm.Client._over(ipc.connect(url, name))
                 views = Views(locks) if self._spaces else None
-                self._session = Session(node, _internal(locks, "session").channel, locks, views, self._moves)
+                self._session = Session(node, locks._session.channel, locks, views, self._moves)
             except (NotConnected, dlm.NotConnected):
                 continue
             return
