@@ -149,15 +149,3 @@ def one(node: vsync.Node) -> Iterator[dlm.Client]:
 def two(node: vsync.Node) -> Iterator[dlm.Client]:
     with closing(dlm.Client(node)) as client:
         yield client
-
-
-@pytest.fixture
-def former_recipe():
-    """Semaphores use the recipe of 0.6.0. The patch is a separate one, because some tests undo theirs."""
-
-    async def refused(*_):
-        return None
-
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("dlm.recipes.semaphore.SemaphoreBase._from_table", refused)
-        yield

@@ -9,7 +9,6 @@ from dlm.client.session.deadline import FOREVER
 from dlm.client.session.flows import Claims
 from dlm.client.session.handle import LockHandle
 from dlm.client.session.requests import LockRequest
-from dlm.recipes import former_semaphore
 from dlm.recipes.counter import BUSY_S
 from dlm.recipes.pins import FIRST_PAUSE_S
 from dlm.types.locks import Mode
@@ -48,31 +47,6 @@ def test_the_waiters_of_a_semaphore_wait_with_one_request_each(crowd, name):
         permit.release()
     assert set(crowd.results()) <= {0, 1}
     assert crowd.traffic.work() <= 2 * SIZE
-
-
-@pytest.mark.timing
-def test_the_waiters_of_the_former_semaphore_poll_at_a_constant_rate(crowd, name, former_recipe):
-    permits = [crowd.bystander.semaphore(name, 2).acquire() for _ in range(2)]
-    began = time.monotonic()
-    start_semaphore_users(crowd, name)
-    crowd.wait_until_queued(f"{name}/permits", SIZE - 1)
-    until(lambda: crowd.traffic.count("summary") >= 2 * (crowd.sessions + 2), "polls after the first ones", LONG_S)
-    polls = crowd.traffic.count("summary") / 2
-    pauses = (time.monotonic() - began) * 1000 / former_semaphore.POLL_MS
-    polls_per_pause = min(crowd.sessions, 4 * former_semaphore.FEW_SESSIONS)  # twice the mean of random pauses
-    assert polls <= crowd.sessions + polls_per_pause * pauses
-    assert crowd.traffic.work() <= SIZE + 5
-    for permit in permits:
-        permit.release()
-    assert set(crowd.results()) <= {0, 1}
-    assert crowd.traffic.work() <= 8 * SIZE
-
-
-def test_a_crowd_gets_past_a_paused_holder_of_the_gate(crowd, name, monkeypatch, former_recipe):
-    monkeypatch.setattr(former_semaphore, "LONGEST_PAUSE_MS", 2000)
-    with crowd.bystander.acquire(f"{name}/permits"):
-        start_semaphore_users(crowd, name)
-        assert set(crowd.results()) <= {0, 1}
 
 
 def test_candidates_hear_nothing_of_each_other(crowd, name):

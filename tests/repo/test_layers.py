@@ -107,7 +107,7 @@ def test_imports_run_downwards(path: Path) -> None:
 
 #: The parts of ``dlm.node``. Each imports only those before it.
 NODE = (
-    "stop_phase", "jobs", "former_waiters", "holders", "locks", "facts", "hold_limits", "failures", "lockspaces",
+    "stop_phase", "jobs", "holders", "locks", "facts", "hold_limits", "failures", "lockspaces",
     "inspection", "operators", "restarts", "memory_guard", "notices", "node", "transitions", "ordered_inputs",
     "departure", "requests", "service",
 )  # fmt: skip

@@ -12,7 +12,7 @@ LOST, NEW, DISKLESS = (
     Announcement(None, True, True),
     Announcement(None, True, False),
 )
-FORMER = None  #: a node of 0.6.0
+FORMER = None  #: a member without an announcement
 
 
 def copy(seq=LAST.seq, position=5, is_binding=True):

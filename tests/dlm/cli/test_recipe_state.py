@@ -31,17 +31,15 @@ def run(three, monkeypatch, capsys):
     return output
 
 
-@pytest.fixture(params=["fixed", "resizable", "former"])
+@pytest.fixture(params=["fixed", "resizable"])
 def semaphore(request, program, name, in_thread):
     """``owner`` has both permits, and ``first`` and ``second`` wait."""
-    if request.param == "former":
-        request.getfixturevalue("former_recipe")
     resizable = request.param == "resizable"
     gate = f"{name}/permits"
     locks, onlooker = program("owner"), program("onlooker", "c")
     permits = [locks.semaphore(name, 2, resizable=resizable).try_acquire() for _ in range(2)]
     in_thread(program("first", "b").semaphore(name, 2, resizable=resizable).acquire)
-    until(lambda: onlooker.contenders(f"{gate}/1") or onlooker.contenders(gate), "the first waiter")
+    until(lambda: onlooker.contenders(gate), "the first waiter")
     in_thread(program("second", "b").semaphore(name, 2, resizable=resizable).acquire)
     until(lambda: "second" in [each.program for each in onlooker.contenders(gate) or ()], "the second waiter")
     return permits

@@ -5,12 +5,10 @@ from __future__ import annotations
 import pytest
 
 import dlm
-from dlm.node.requests import verbs
 from dlm.recipes import pins
 from dlm.recipes.counter import OutcomeUnknown
 from tests.dlm.keeping import LEASE_S
 from tests.dlm.recipes.facts import ANN, BOB, ROOT, FactStage, names_the_disks
-from vsync.errors import RequestFailed
 
 HUGE = 1 << 70  #: ``count`` cannot carry it, so it is added under the lock
 
@@ -164,7 +162,6 @@ def test_an_addition_whose_node_crashes_is_not_repeated(stage):
 
 
 def test_callers_return_to_count_after_a_holder_has_made_them_queue(stage):
-    """A library of 0.6.0 adds under the lock."""
     holder, is_over, numbers = stage.user(3), [], []
     held = stage.call(holder, lambda: holder.client.acquire("n/counter"))
     calls = [count_until(stage, stage.user(1 + each % 3), is_over, numbers) for each in range(12)]
@@ -178,12 +175,6 @@ def test_callers_return_to_count_after_a_holder_has_made_them_queue(stage):
     is_over.append(True)
     assert [stage.result(call) for call in calls] == [None] * 12
     assert sorted(numbers) == list(range(101, 101 + len(numbers)))
-
-
-def test_a_daemon_without_the_new_verbs_counts_under_the_lock(stage, monkeypatch):
-    for verb in "count", "confirm_facts":
-        monkeypatch.delitem(verbs.VERBS, verb)
-    assert [stage.once(use) for use in (add(), add(), read, delete, read)] == [1, 2, 2, True, 0]
 
 
 @pytest.mark.parametrize("amount", [1, HUGE])
@@ -212,7 +203,6 @@ def test_an_unanswered_addition_is_unknown_unless_the_node_has_said_that_it_adds
 
 
 def test_a_daemon_that_ends_just_after_the_grant_has_added_nothing(channel, locks):
-    channel.script["count"] = lambda args: RequestFailed("unknown_verb", "count")
     channel.script["lock"] = lambda args: channel.end("killed") or channel.grant(args)
     with pytest.raises(dlm.NotConnected, match="the daemon exited"):
-        locks.counter("n").add()
+        locks.counter("n").add(HUGE)  # only the lock can add this much

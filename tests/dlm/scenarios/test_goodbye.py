@@ -6,8 +6,6 @@ from dlm.table.failures import Failures
 from tests.lab.locks.workload import LockOptions, LockPlugin
 from tests.lab.ring.simulator.cluster import SimCluster
 from tests.lab.ring.simulator.options import LinkOptions, Options
-from vsync.service import Credentials
-from vsync.types.views import REPLICA_DATA
 
 IDLE = LockOptions(clients=0, names=1, interval=1_000_000, own=0.0, end=0.0, late=1, modes=())
 
@@ -70,9 +68,6 @@ def test_a_node_that_a_view_admits_again_during_its_stop_repeats_its_goodbye(mon
     monkeypatch.setattr(Failures, "begin", note_failures)
     for gap in (0, 0.001, 0.003):
         cluster, _ = started(5)
-        for node in (cluster[4], cluster[5]):  # the farewell of their replicas follows the goodbye
-            node.admit(900, Credentials(7, 0, 0, "replica"))
-            node.request(900, 0, "group", "join", {"group": "g", "data": REPLICA_DATA})
         cluster.advance(0.1)
         cluster[4].leave()
         cluster.advance(gap)

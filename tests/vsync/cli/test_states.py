@@ -21,8 +21,8 @@ from vsync.cli import run, states
 from vsync.replicas import admin
 from vsync.replicas.importing import exported, read
 from vsync.services.states import quotas
+from vsync.services.states.former_states import Former
 from vsync.transport.in_memory import MemoryHub
-from vsync.types.views import REPLICA_DATA
 
 
 def started(folder, peers):
@@ -252,11 +252,11 @@ def test_after_an_override_an_export_warns_and_accept_loss_resumes_all(folder, c
 
 def test_a_command_that_times_out_names_the_obstacle(node, command, monkeypatch):
     command("export", "log", "file")
-    with vsync.connect(node) as client, client.join("old", REPLICA_DATA):
-        monkeypatch.setattr(states, "WAIT_S", 0.3)
-        monkeypatch.setattr(admin, "LONGEST_PAUSE_S", 0.3)
-        for words in (["delete", "old"], ["import", "file", "--name", "old"]):
-            assert "the library of 0.6.0" in command(*words, code=1).err
+    monkeypatch.setattr(Former, "obstacle", lambda former, name: "the members are comparing")
+    monkeypatch.setattr(states, "WAIT_S", 0.3)
+    monkeypatch.setattr(admin, "LONGEST_PAUSE_S", 0.3)
+    for words in (["delete", "old"], ["import", "file", "--name", "old"]):
+        assert "the members are comparing" in command(*words, code=1).err
 
 
 def test_without_a_daemon(folder, command):

@@ -42,26 +42,6 @@ def test_installed_services_are_made(monkeypatch: pytest.MonkeyPatch) -> None:
     assert [s.name for s in plugins.load_services(ALONE)] == ["good"]
 
 
-def test_an_entry_point_of_the_previous_distribution_yields_to_ours(monkeypatch, tmp_path) -> None:
-    offers = {"vsync": "dlm = stale:service\nalone = stale:other", "vsync_dlm": "dlm = moved:service"}
-    for name, points in offers.items():
-        directory = tmp_path / f"{name}-1.dist-info"
-        directory.mkdir()
-        (directory / "METADATA").write_text(f"Name: {name}\n")
-        (directory / "entry_points.txt").write_text(f"[example]\n{points}\n")
-    monkeypatch.syspath_prepend(tmp_path)
-    assert [point.value for point in plugins.current_entry_points("example")] == ["stale:other", "moved:service"]
-
-
-@pytest.mark.parametrize("directory", ["ours", "other"])
-def test_both_names_conflict_only_in_one_directory(monkeypatch, tmp_path, directory) -> None:
-    (tmp_path / "ours/vsync_dlm-0.7.0.dist-info").mkdir(parents=True)
-    (tmp_path / directory / "vsync-0.6.0.dist-info").mkdir(parents=True)
-    for name in ("ours", "other"):
-        monkeypatch.syspath_prepend(tmp_path / name)
-    assert plugins.is_installed_under_both_names() == (directory == "ours")
-
-
 def test_a_broken_one_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
     installed(monkeypatch, "make_good", "make_broken")
     with pytest.raises(ConfigError, match=r"'make_broken' .* cannot be loaded: .*no library"):

@@ -9,8 +9,8 @@ from tests.vsync.key_stores import KEY
 from vsync.cluster.keystore import sealed
 from vsync.cluster.keystore.wishes import Wishes
 from vsync.errors import StateDirectoryError
+from vsync.formats.state_files import names_in_replicas
 from vsync.ring.state_record import StateRecord
-from vsync.services.groups.stored import Expected, Stored
 from vsync.types.views import RingId
 
 RECORD = StateRecord(11, (), RingId(8, 2), 77)
@@ -34,11 +34,12 @@ def test_a_state_record_of_another_version_is_refused(version):
         StateRecord.decode(record_of(version))
 
 
-def test_replicas_of_version_1_have_no_files():
-    newest = Stored([Expected("group", 7)], 11).encode()
-    version, *fields, files = msgpack.unpackb(newest)
-    assert (version, files) == (2, [])
-    assert Stored.decode(msgpack.packb((1, *fields))).encode() == newest
+def test_the_file_replicas_gives_the_names_in_all_its_lists():
+    fields = [("expected", 7)], 11, (), [("recorded", (9, 1, 1)), ("", (0, 0, 0))]
+    assert names_in_replicas(msgpack.packb((1, *fields))) == ["expected", "recorded"]
+    assert names_in_replicas(msgpack.packb((2, *fields, [("filed", 1)]))) == ["expected", "filed", "recorded"]
+    with pytest.raises(ValueError):
+        names_in_replicas(msgpack.packb((3, *fields, [])))
 
 
 @pytest.mark.parametrize(

@@ -182,7 +182,7 @@ def test_the_page_has_every_check():
 
 @pytest.mark.parametrize(
     ("older", "newer"),
-    [("0.6.0", "0.7.0.dev0"), ("0.7.0.dev9", "0.7.0rc1"), ("0.7.0rc1", "0.7.0"), ("0.9.0", "0.10.0")],
+    [("0.7.0", "0.8.0.dev0"), ("0.8.0.dev9", "0.8.0rc1"), ("0.8.0rc1", "0.8.0"), ("0.9.0", "0.10.0")],
 )
 def test_check_and_status_name_the_nodes_that_need_the_upgrade(status, older, newer):
     assert not list(troubles(status))
@@ -192,7 +192,7 @@ def test_check_and_status_name_the_nodes_that_need_the_upgrade(status, older, ne
     assert list(troubles(status)) == [f"Upgrade a, c to {newer}"]
 
 
-@pytest.mark.parametrize("version", ["0.5.0", "0.5.0.post1", "x"])
+@pytest.mark.parametrize("version", ["0.6.0", "0.6.0.post1", "x"])
 def test_a_node_that_is_older_than_the_last_release_is_critical(status, version):
     status["facts"][1]["version"] = version
     (found,) = findings(status)

@@ -35,7 +35,6 @@ def with_store(status, **store):
     [
         ({}, []),
         ({"writing_us": S // 2}, []),
-        ({"former_release": [2]}, []),
         ({"writing_us": 5 * S}, ["copy_not_written"]),
         ({"problem": "database or disk is full"}, ["copy_not_written"]),
         ({"has_copy": False}, ["no_copy"]),
@@ -96,7 +95,7 @@ def test_a_node_without_its_copy_of_the_states_is_not_ready():
     [
         ({"count": 0}, ""),
         ({"count": 2}, "2 stored; they survive a crash"),
-        ({"obstacle": "0.6.0 runs on b"}, "0.6.0 runs on b"),
+        ({"obstacle": "start b"}, "start b"),
         ({"missing_blocks": 7}, "to fetch: 7"),
         ({"count": 0, "doubt": "overridden"}, "vsync states accept-loss"),
     ],
@@ -117,7 +116,6 @@ def test_a_new_disk_has_some_time_to_get_its_copy():
     [
         (cluster(), {}, ""),
         (cluster(), {"has_disk": False}, ""),
-        (cluster(), {"former_release": [2, 3]}, "until the upgrade of b, c"),
         (cluster(), {"without_disks": [1, 3]}, "without a state_dir on a, c"),
         (cluster([1]), {"has_disk": False}, "without a state_dir"),
         (cluster([1, 1], policy="two_node"), {}, "under the quorum policy two_node"),
@@ -126,15 +124,6 @@ def test_a_new_disk_has_some_time_to_get_its_copy():
 )
 def test_when_the_guarantee_is_in_force(status, store, why):
     assert why_not_durable(status, SOUND | store) == why
-
-
-@pytest.mark.parametrize(
-    ("version", "why"), [(None, "if c still runs 0.6.0"), ("0.6.0", "if c still runs 0.6.0"), ("0.7.0", "")]
-)
-def test_the_guarantee_depends_on_an_absent_node_that_was_never_a_member_here(version, why):
-    status = cluster(absent="c")
-    status["facts"].append({"id": 3, "version": version})
-    assert why_not_durable(status, SOUND) == why
 
 
 def test_a_status_without_the_facts_about_hosts_is_enough():

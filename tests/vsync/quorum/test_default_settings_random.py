@@ -12,8 +12,7 @@ from tests.dlm.keeping import KEEP_S, LEASE_S, TIMING, KeepStage
 from tests.effort import FRESH_SEED, effort
 from tests.lab.locks.programs.beliefs import would_be_valid
 from tests.lab.ring.simulator.host import SESSION
-from vsync.quorum.counted_node_list import _with_settings, node_list_of
-from vsync.quorum.default_settings import FILE_DEFAULTS
+from vsync.quorum.counted_node_list import node_list_of
 from vsync.testing.observations import Viewed
 from vsync.types.settings import ANSWER, KEEP, Settings
 from vsync.types.views import Member
@@ -28,7 +27,7 @@ class Judge:
     """Checks each view against its own record of the files."""
 
     def __init__(self, cluster):
-        self.files = {}  #: by member: whether it runs 0.6.0, and what its file sets
+        self.files = {}  #: by member: whether its file names all values, and what it sets
         self.commanded = set()  #: the keys whose values must outlast the defaults
         self._views = {}
         self._last_view = cluster[1].view
@@ -47,12 +46,6 @@ class Judge:
             return
         first = self._views.setdefault(view.id, view)
         assert node_list_of(first.entries) == node_list, "members count by different lists"
-        if any(self.files[member][0] for member in view.members):
-            unaware = {
-                node: replace(entry, announcements={**entry.announcements, FILE_DEFAULTS: b""})
-                for node, entry in view.entries.items()
-            }
-            assert _with_settings(self._last, view.entries) == _with_settings(self._last, unaware), "0.6.0 differs"
 
     def _in_force(self, view):
         before, self._last = self._last, node_list_of(view.entries)

@@ -1,4 +1,4 @@
-"""Snapshot files and records as 0.6.0 has them. The ring of the epoch is number 9."""
+"""Snapshot files as 0.6.0 has written them. The ring of the epoch is number 9."""
 
 import hashlib
 
@@ -19,12 +19,6 @@ def position(seen=20, raised=(), queued=(), **fields):
         "1.9:10", EPOCH, f"1.9:{seen}.0", True, False, 0, b"m", 1, (), (), (0, 0, b"", ()), unsettled, ()
     )
     return base._replace(**fields)
-
-
-def record(written=20, **fields):
-    last = 9, 1, written
-    base = {"epoch": EPOCH, "last_write": last, "last_change": last, "last_claim": EPOCH, "began_with": b""}
-    return base | {"returning": []} | fields
 
 
 def save(path, copy, state=b"state", name="s", cluster=CLUSTER, mark=b"good"):

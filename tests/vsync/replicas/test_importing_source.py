@@ -5,36 +5,33 @@ import hashlib
 import pytest
 
 import vsync
-from tests.vsync.replicas.files import CLUSTER, batch, position, record, save
+from tests.vsync.replicas.files import CLUSTER, batch, position, save
 from vsync.replicas.importing import Source
 
 STEM = f"s-{hashlib.sha256(b's').hexdigest()[:12]}"
 
 
-def proven(path, version=0, **known):
-    return Source(path, "s", version).proven({"cluster": CLUSTER, "record": record(**known)})
+def best(path, version=0):
+    return Source(path, "s", version).best(CLUSTER, bool)
 
 
-def test_a_file_is_taken_with_its_queue_its_proven_tail_and_their_version(tmp_path):
+def test_a_file_is_taken_with_its_queue_its_tail_and_their_version(tmp_path):
     copy = position(has_gap=False, version=1, queued=[batch(20, b"a", b"b")], tail=[batch(21, b"c", version=2)])
-    file = proven(save(tmp_path / "file", copy), version=2)
+    file = best(save(tmp_path / "file", copy), version=2)
     assert (file.state, file.queued, file.version) == (b"state", [b"a", b"b", b"c"], 2)
     with pytest.raises(vsync.OutdatedMember):
-        proven(tmp_path / "file", version=1)
-    file = proven(save(tmp_path / "file", copy._replace(has_gap=True)), version=2)
-    assert (file.queued, file.version) == ([b"a", b"b"], 1)
+        best(tmp_path / "file", version=1)
 
 
-def test_a_directory_gives_the_proven_or_else_the_newest_intact_file_of_this_state(tmp_path):
+def test_a_directory_gives_the_newest_intact_file_of_this_state(tmp_path):
     def saved(number, length, **options):
         return save(tmp_path / f"{STEM}.{number}.snapshot", position(10 * length, length=length), **options)
 
-    _, second, used, corrupt = saved(1, 1), saved(2, 2), saved(3, 3, mark=b"used"), saved(4, 4)
+    _, _, used, corrupt = saved(1, 1), saved(2, 2), saved(3, 3, mark=b"used"), saved(4, 4)
     corrupt.write_bytes(corrupt.read_bytes()[:-1] + b"?")
     saved(5, 5, cluster="test/2")
     save(tmp_path / "other.1.snapshot", position(90, length=9))
-    assert (proven(tmp_path).path, proven(tmp_path, written=30)) == (str(second), None)
-    assert Source(tmp_path, "s", 0).best(CLUSTER, bool).path == str(used)
+    assert best(tmp_path).path == str(used)
 
 
 def test_each_corrupt_byte_and_each_truncation_leaves_a_sign_but_no_state(tmp_path):

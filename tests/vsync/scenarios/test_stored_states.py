@@ -173,13 +173,12 @@ def test_a_view_of_mostly_diskless_nodes_records_that_writes_may_be_lost(begin):
     assert outcome(operator, a, "read") == "StateLost"
 
 
-def test_calls_wait_until_the_last_node_is_upgraded(begin):
-    operator, a, _, c = begin(is_former=True)
-    assert outcome(operator, a, "write", 2) == ""
-    operator.leave([c])
-    c.former = False
-    c.start()
+def test_a_node_of_the_last_release_stores_the_states_too(begin):
+    operator, a, b, c = begin(is_former=True)
+    operator.spoil([b], HUNG)
     assert outcome(operator, a, "write") == "ok"
+    cut_power(operator, [b, c])
+    assert outcome(operator, b, "read") == "ok"
 
 
 def test_where_both_sides_may_act_a_confirmed_write_is_lost(begin):

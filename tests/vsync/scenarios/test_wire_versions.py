@@ -80,8 +80,7 @@ def test_a_node_that_is_too_old_is_refused_with_advice(old):
         assert [each["gather_entered"] for each in counters] == before
 
 
-@pytest.mark.parametrize("old", [Unnamed, TooOld])
-@pytest.mark.parametrize("down_s", [0, 30])
+@pytest.mark.parametrize(("old", "down_s"), [(Unnamed, 0), (TooOld, 0), (TooOld, 30)])
 @pytest.mark.parametrize(("size", "new"), [(3, 1), (3, 2), (3, 3), (5, 1), (5, 4)])
 def test_a_node_that_is_upgraded_too_early_does_not_disturb_the_old_ones(size, new, down_s, old):
     """Only one side refuses the other: the old nodes would form a ring with it."""
@@ -99,6 +98,7 @@ def test_a_node_that_is_upgraded_too_early_does_not_disturb_the_old_ones(size, n
         assert pauses(cluster, 20) == 0
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("simultaneously", [False, True])
 @pytest.mark.parametrize(
     ("size", "old", "new"), [*((3, *pair) for pair in permutations((1, 2, 3), 2)), (5, 2, 4), (5, 4, 2), (5, 1, 5)]

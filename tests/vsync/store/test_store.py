@@ -147,16 +147,12 @@ def test_votes_change_only_when_old_and_new_quorums_have_this_view(nodes):
     assert a.store.allows_votes({1: 1, 3: 1})
 
 
-def test_no_frame_reaches_the_last_release_and_the_status_remembers_it(nodes):
+def test_no_frame_is_sent_in_a_view_with_a_member_that_announces_no_store(nodes):
     a = nodes[0]
     a.store.installed(view_of(NEW, NEW, FORMER))
     a.store.listen()
     a.stores(1)
     assert a.sent == []
-    a.store.installed(view_of(NEW, NEW))
-    assert a.store.status()["former_release"] == [3]
-    a.store.installed(view_of(NEW, NEW, NEW))
-    assert a.store.status()["former_release"] == []
 
 
 @pytest.mark.parametrize("body", [b"", b"\xc1", pack([1] * 8), pack((1, 1, 1, -1, 1, True, True, ""))])

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import pytest
-
 from dlm.node.locks.kept_locks import KeptLocks
 from dlm.table.grants import kept_locks
 from dlm.table.messages import Kind, decode
@@ -26,12 +24,6 @@ def kept_client(stage):
     client.call("keep", h=1, secret=secret(1))
     assert keep_times(stage) == [KEEP_MS]
     return client
-
-
-def downgrade(stage, node):
-    stage.cluster[node].former = True
-    stage.stop(node)
-    stage.start(node)
 
 
 def record_keeps(stage, monkeypatch):
@@ -62,7 +54,9 @@ def send_nothing_after_a_keep(stage, node):
     return sent
 
 
-@fails_with(reverted(KeptLocks._view_for_replacing, FIRST, "return 0"))
+@fails_with(
+    reverted(KeptLocks._reduce_to_ticket, "view = self._replica.store.view", "self.step_back(handle); view = None")
+)
 def test_a_crash_right_after_a_restart_costs_no_lock_without_a_rival():
     stage = stable_stage()
     _, held = stage.holder(remote=False, keep=None)
@@ -77,15 +71,12 @@ def test_a_crash_right_after_a_restart_costs_no_lock_without_a_rival():
     assert held.valid
 
 
-@pytest.mark.parametrize(("is_mixed", "keeps"), [(False, [True]), (True, [False, False])])
-def test_it_takes_one_message_unless_a_member_would_ignore_the_flag(monkeypatch, is_mixed, keeps):
+def test_it_takes_one_message(monkeypatch):
     stage = stable_stage()
-    if is_mixed:
-        downgrade(stage, 2)
     client = kept_client(stage)
     found = record_keeps(stage, monkeypatch)
     assert client.ticket(number=2)["keep_us"] == 0
-    assert (keep_times(stage), found) == ([0], keeps)
+    assert (keep_times(stage), found) == ([0], [True])
 
 
 @fails_with(
@@ -93,7 +84,6 @@ def test_it_takes_one_message_unless_a_member_would_ignore_the_flag(monkeypatch,
     reverted(KeptLocks.repeat_void, FIRST, "return False"),
 )
 def test_the_flag_is_void_in_a_later_view_and_the_node_tries_again(monkeypatch):
-    """That view may have a member of 0.6.0, whose table would keep the time."""
     stage = stable_stage()
     client = kept_client(stage)
     found, host = record_keeps(stage, monkeypatch), stage.locks.lockers[1].host
@@ -103,8 +93,7 @@ def test_the_flag_is_void_in_a_later_view_and_the_node_tries_again(monkeypatch):
     rid = client.send("keep", h=1, secret=secret(2), ticket_only=True)
     stage.cluster.advance(LEASE_S / 4)
     del host.submit
-    stage.cluster[2].former = True
     stage.start(2)
     assert client.result(rid)["keep_us"] == 0
-    assert (keep_times(stage), found) == ([0], [False, False, False])
+    assert (keep_times(stage), found) == ([0], [False, True])
     assert Raw(stage, 3).resume(2)["ticket_only"]

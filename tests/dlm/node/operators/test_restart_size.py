@@ -111,14 +111,6 @@ def test_a_cpu_limit_lowers_the_limits(slow, monkeypatch):
     assert "has 2 names" in names
 
 
-def test_a_node_of_the_last_release_sends_the_table_more_slowly(bus, monkeypatch):
-    monkeypatch.setattr(restart_limits, "FORMER_PER_S", 0.1)
-    hold(bus, 2, "a")
-    assert not warnings(bus)
-    monkeypatch.setattr(bus[1].service.store, "former_members", lambda: [2])
-    assert "in time from a node of 0.6.0" in warnings(bus)[0]
-
-
 def test_a_restart_of_all_nodes_also_has_to_save_the_table(slow):
     hold(slow, 2, *"abcde")
     assert not warnings(slow), "without a disk, no lock outlasts it"

@@ -21,8 +21,8 @@ def test_only_the_node_that_gains_a_vote_needs_its_copy(node, votes, lacking, is
     draft = Draft(cluster.store, Change("set", node, votes=votes))
 
     async def ask_all(peers, verb):
-        state = {"view": standing.view, "has_state": True}  # all that 0.6.0 says
-        return {peer: state | ({"has_copies": False} if peer.node == lacking else {}) for peer in peers[1:]}
+        state = {"view": standing.view, "has_state": True}
+        return {peer: state | {"has_copies": peer.node != lacking} for peer in peers[1:]}
 
     me, members = SimpleNamespace(id=1), SimpleNamespace(ask_all=ask_all)
     duties = SimpleNamespace(next_vote=lambda standing, store: draft)

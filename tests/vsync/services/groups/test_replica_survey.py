@@ -8,7 +8,7 @@ from tests.vsync.group_bus import Bus
 from vsync.service import Credentials
 from vsync.services.groups import replica_survey
 from vsync.services.groups.messages import SEND, encode, pack
-from vsync.types.views import REPLICA_DATA
+from vsync.types.views import MEMBER_DATA, REPLICA_DATA
 
 
 @pytest.fixture
@@ -16,8 +16,10 @@ def bus():
     """Node 2 has two replicas of a private group. Only session 7 reports."""
     bus = Bus(2)
     bus.view({1, 2})
+    bus.ports[2].do(9, "join_owned", group="g", permissions=0o600)
+    bus.settle()
     for session in (7, 8):
-        bus.ports[2].do(session, "join_owned", group="g", data=REPLICA_DATA, permissions=0o600)
+        bus.ports[2].do(session, "join_with", group="g", data=MEMBER_DATA)
     bus.ports[2].do(7, "join", group="plain")
     bus.settle()
     bus.ports[2].do(7, "report", group="g", data=b"first")
@@ -72,7 +74,7 @@ def test_another_user_sees_no_private_group_and_causes_no_traffic(bus):
 
 def test_pages_hold_whole_groups(bus, monkeypatch):
     monkeypatch.setattr(replica_survey, "MAX_REPLICAS", 2)
-    bus.ports[2].do(7, "join_with", group="f", data=REPLICA_DATA)
+    bus.ports[2].do(7, "join_with", group="f", data=MEMBER_DATA)
     bus.settle()
     pages = ask(bus), ask(bus, after="f")
     assert [(len(page["replicas"]), page["more"]) for page in pages] == [(1, True), (2, False)]
@@ -92,3 +94,8 @@ def test_a_group_with_too_many_replicas_to_ask_is_listed_completely(bus, monkeyp
     monkeypatch.setattr(replica_survey, "MAX_REPLICAS", 1)
     page = ask(bus)
     assert (reports(page), page["more"]) == ([(b"first", False), (None, None)], False)
+
+
+def test_a_replica_whose_library_is_too_old_is_refused(bus):
+    bus.ports[2].do(7, "join_with", group="old", data=REPLICA_DATA)
+    assert bus.ports[2].answers[-1] == (1, "invalid")

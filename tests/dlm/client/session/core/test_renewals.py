@@ -250,21 +250,3 @@ def test_a_keep_time_that_was_cut_to_the_rest_of_the_limit_grows_with_a_renewal(
     assert stage.kept()[0].kept.keep_ms < 0.5e3 * LIMIT_S
     works(stage, holder, held, LEASE_S)
     assert stage.kept()[0].kept.keep_ms > 0.9e3 * LIMIT_S
-
-
-def test_a_recent_request_does_not_hide_that_the_limit_has_become_final():
-    stage = KeepStage()
-    holder, held, _ = limited(stage, limit_s=3600)
-    assert renew(stage, holder, held) is None
-    held._record.limit.is_final = True  # as after a move to a node of 0.6.0
-    assert renew(stage, holder, held).code == "not_supported"
-
-
-def test_a_lock_that_a_node_of_the_last_release_has_had_is_not_renewed():
-    stage = KeepStage()
-    holder, held, end = limited(stage, remote=True, keep=True)
-    held._session.channel.welcome = {k: v for k, v in held._session.channel.welcome.items() if k != "version"}
-    assert renew(stage, holder, held).code == "not_supported"
-    moves_to(stage, holder, 2)
-    assert renew(stage, holder, held).code == "not_supported"
-    passes_on(stage, stage.waiter(), held, end)

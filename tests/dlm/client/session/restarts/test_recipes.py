@@ -7,10 +7,7 @@ import subprocess
 import sys
 
 import pytest
-from dlm.recipes.former_semaphore import FormerRecipe
 
-import dlm
-from dlm.client.session.deadline import Deadline
 from tests.dlm.client.fakes import InThread
 from tests.dlm.client.session.restarts.site import LONG_S, Site
 from tests.waiting import until
@@ -84,24 +81,6 @@ def test_a_waiter_that_is_stopped_between_its_requests_costs_no_permit(site):
     permits[0].release()
     assert first_request.outcome().valid
     assert gate.valid
-
-
-def test_a_permit_that_is_granted_at_the_deadline_gives_a_timeout(site, monkeypatch, former_recipe):
-    async def too_late(asked, deadline):
-        while not deadline.over:
-            await asked[0].held._session.driver.wait(lambda: False, deadline.rest())
-        permits[1].release()
-        until(asked[0].reply.done)
-        return asked[0]
-
-    def without_node_timeout(self, claims, session, number, deadline, *flags, **more):
-        return ask(self, claims, session, number, Deadline(None) if more else deadline, *flags, **more)
-
-    permits, ask = [site.local("a").semaphore("late", 2).acquire() for _ in range(2)], FormerRecipe._ask
-    monkeypatch.setattr("dlm.recipes.former_semaphore.first_answered", too_late)
-    monkeypatch.setattr(FormerRecipe, "_ask", without_node_timeout)
-    with pytest.raises(dlm.LockTimeout):
-        site.local("b").semaphore("late", 2).acquire(timeout=1)
 
 
 def test_observers_hear_that_a_term_was_broken(site):
