@@ -1,6 +1,9 @@
 """The lists in tests/regressions: every test they name exists, every numbered case has a line and a test."""
 
 import re
+import subprocess
+import sys
+from itertools import islice
 from pathlib import Path
 
 import pytest
@@ -57,13 +60,37 @@ def statements(page: str) -> list[str]:
     return found
 
 
+def guarantee_rows() -> list[tuple[str, str]]:
+    """The statement and the tests of each row."""
+    return re.findall(r"^\| ([^|]+) \| ([^|]+) \|\n(?!\|---)", (LISTS / "guarantees.md").read_text(), re.M)
+
+
 def test_every_statement_of_the_guarantees_has_a_test():
-    text = (LISTS / "guarantees.md").read_text()
-    lines = re.findall(r"^\| ([^|]+) \| ([^|]+) \|\n(?!\|---)", text, re.M)
+    lines = guarantee_rows()
     assert [name for name, _ in lines] == statements(GUARANTEES), (
         "each statement of docs/guarantees.md needs a row in tests/regressions/guarantees.md, in the same order"
     )
     assert [name for name, tests in lines if "::test_" not in tests] == []
+
+
+def gate_tests_in(files: set[str]) -> set[str]:
+    """The functions that have a case in the gate. Only pytest knows the marks of modules and parameters."""
+    command = [sys.executable, "-m", "pytest", "--collect-only", "-q", "--tier", "gate", *sorted(files)]
+    listing = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    assert listing.returncode == 0, listing.stdout + listing.stderr
+    return {line.partition("[")[0] for line in listing.stdout.splitlines()}
+
+
+def test_every_statement_of_the_guarantees_has_a_test_in_the_gate():
+    in_gate = gate_tests_in({file for file, _ in references("guarantees")})
+    named, unchecked = references("guarantees"), []
+    for statement, tests in guarantee_rows():
+        count = sum("::" in code or "…_" in code for code in tests.split("`")[1::2])
+        functions = [function for reference in islice(named, count) for function in resolve(*reference)]
+        if in_gate.isdisjoint(functions) and "Not in the gate: " not in tests:
+            unchecked.append(statement)
+    assert list(named) == [], "a test is named outside the rows"
+    assert unchecked == [], "script these under the virtual clock: see docs/testing.md"
 
 
 def test_a_bug_of_other_lock_managers_has_a_test_or_cannot_occur():
