@@ -26,7 +26,6 @@ def test_dead_nodes_are_removed_down_to_the_minimum_size(expect, voters, minimum
     assert cluster.votes == dict.fromkeys(range(1, minimum + 1), 1)
 
 
-@fails_with(reverted(rules.resign, "len(staying) < store.autopilot.least_voters", "False"))
 @sizes
 def test_nodes_leave_with_their_stops_down_to_the_minimum_size(expect, voters, minimum):
     cluster = seven_nodes(expect, voters)
@@ -36,3 +35,16 @@ def test_nodes_leave_with_their_stops_down_to_the_minimum_size(expect, voters, m
         cluster.lose(node)
         cluster.settle()
     assert cluster.votes == dict.fromkeys(range(1, minimum + 1), 1)
+
+
+@fails_with(reverted(rules.resign, "len(staying) < store.autopilot.least_voters", "False"))
+@sizes
+def test_two_nodes_that_stop_together_do_not_take_it_below_the_minimum_size(expect, voters, minimum):
+    cluster = Cluster(minimum + 1, expect=expect, voters=voters)
+    cluster.settle()
+    stopping = minimum, minimum + 1
+    for node in stopping:
+        cluster.announce(node)
+    for node in stopping:
+        cluster.resign(node)
+    assert sum(cluster.votes.values()) >= minimum
