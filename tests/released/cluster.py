@@ -215,7 +215,8 @@ def raise_timers(url: str) -> None:
     with vsync.connect(url) as client:
         stored = client.settings()["settings"]
         calm = {f"timing.{key}": value for key, value in CALM_MS.items()}
-        client.change_settings({key: max(value, stored[key]) for key, value in calm.items()}, timeout=90)
+        if changes := {key: value for key, value in calm.items() if stored[key] < value}:
+            client.change_settings(changes, timeout=90)
 
 
 def check_logs(folder: Path) -> None:

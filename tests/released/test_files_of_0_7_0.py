@@ -100,7 +100,7 @@ def test_a_node_has_all_facts_and_all_blocks_of_its_states(unpacked, part, node,
         results = queue.SimpleQueue()
         for key in catalog.block_keys():
             directory.opened_store("states").put(blocks.ReadBlock("states", key), results.put)
-            assert blocks.key_of(results.get(timeout=LIMIT_S)) == key
+            assert blocks.key_of(blocks.place_of(key), results.get(timeout=LIMIT_S)) == key
 
 
 def test_the_saved_table_has_its_kept_locks(unpacked):
