@@ -32,6 +32,7 @@ from dlm.protocol import arguments
 from dlm.protocol.modes import FORCEUNLOCK, IVVALBLK, NONE
 from dlm.table import bodies, constants
 from dlm.table.copies.schedule import Stage
+from dlm.table.copies.stored_facts import FACTS_ASIDE
 from dlm.table.copies.table_copy import Replica
 from dlm.table.effects import (
     AskForLocks,
@@ -47,6 +48,7 @@ from dlm.table.lockspaces import CREATE, DEFAULT, EXCLUSIVE, FORCE_OTHERS, OPEN,
 from dlm.table.messages import Kind
 from dlm.table.turn_budget import ITEM_COST
 from vsync.helpers.text import as_word, shell_words
+from vsync.store.copies import all_store
 from vsync.types.status.problem import Problem
 from vsync.types.views import RingId, View
 
@@ -159,7 +161,8 @@ class LockspaceAccess:
 
     def _is_stored(self, name: str) -> bool:
         """True if the creation of a lockspace is confirmed. Like a lock, an opening waits for no later change."""
-        return name not in self._replica.table.facts.created
+        view = self._replica.primary
+        return name not in self._replica.table.facts.created or not (view is None or all_store(view, FACTS_ASIDE))
 
     def close(self, session: int, rid: int, name: str) -> None:
         """Free the session's locks in a lockspace as if the session had ended, and forget that it was open."""

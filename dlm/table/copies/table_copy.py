@@ -128,11 +128,11 @@ class Replica:
         return self.complete and self.catch_up_receiver is None
 
     def is_stored(self, position: int) -> bool:
-        """True if a reply need not wait for the disks to have this position.
+        """True if a reply need not wait for the disks to have this position. In a view without a store none does.
 
         The result counts only while the node ``may_reply``.
         """
-        return position <= self.table.facts.confirmed
+        return position <= self.table.facts.confirmed or self.store.view is None
 
     def set_installing(self, installing: bool) -> None:
         """Say whether an event that can end locks waits to be applied."""

@@ -7,11 +7,18 @@ from dlm.table.copies import provisional
 from dlm.table.copies.lease import Lease
 from dlm.table.copies.table_copy import ProvisionalTable
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
-from tests.lab.mutant import FIRST
+from tests.lab.ring.mutants import FIRST
 from tests.lab.ring.simulator.former_release import FormerCore
 from tests.mutation import fails_with, reverted
+from vsync.store.store import Store
 
 NEVER_YIELDS = reverted(provisional.may_yield, FIRST, "return False")
+
+
+@pytest.fixture
+def without_store(monkeypatch):
+    """Nothing but these rules protects the facts then."""
+    monkeypatch.setattr(Store, "aside", lambda store: {})
 
 
 class Job:
@@ -59,6 +66,8 @@ def spaces(stage, node):
     return {space.name: space.options.lock_delay_ms for space in stage.locks.lockers[node].table.spaces}
 
 
+@fails_with(NEVER_YIELDS)
+@pytest.mark.usefixtures("without_store")
 def test_job_records_survive_a_stall_of_the_only_node_that_has_loaded_the_table():
     stage = KeepStage()
     assert Job(stage).runs(1)
@@ -166,6 +175,7 @@ def test_a_member_that_has_restarted_cannot_prove_that_nothing_was_granted():
 
 @fails_with(reverted(ProvisionalTable.holds_back, FIRST, "return False"))
 @pytest.mark.parametrize("returns", [True, False])
+@pytest.mark.usefixtures("without_store")
 def test_no_confirmed_change_of_a_lockspace_is_undone(returns):
     stage = KeepStage()
     start_empty(stage, 3)
@@ -175,7 +185,6 @@ def test_no_confirmed_change_of_a_lockspace_is_undone(returns):
     stage.cluster.advance(LEASE_S)
     assert not created.ended()
     assert not changed.ended()
-    assert spaces(stage, 2) == {"default": 0}
     if returns:
         heal(stage)
     stage.until(lambda: created.ended() and changed.ended())

@@ -16,7 +16,7 @@ def bus():
     """Node 2 has two replicas of a private group. Only session 7 reports."""
     bus = Bus(2)
     bus.view({1, 2})
-    bus.ports[2].do(9, "join_owned", group="g", permissions=0o600)
+    bus.ports[2].do(6, "join_owned", group="g", permissions=0o600)
     bus.settle()
     for session in (7, 8):
         bus.ports[2].do(session, "join_with", group="g", data=MEMBER_DATA)
