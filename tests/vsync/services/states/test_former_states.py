@@ -1,5 +1,8 @@
 """A state that is still in snapshot files never begins empty unnoticed, and no program can claim that of a name."""
 
+from contextlib import closing
+
+import msgpack
 import pytest
 
 import vsync
@@ -54,6 +57,46 @@ def test_a_name_in_the_file_replicas_is_refused_even_after_a_restart(tmp_path, m
             with pytest.raises(vsync.StateLost):
                 read(nodes[1])
         assert read(nodes[1], "other") == b""
+
+
+def make_former(nodes, number):
+    """Stop a node, and leave its directory like a release without stores that had the state ``s``."""
+    nodes.running.pop(number).stop()
+    path = nodes.folder / str(number)
+    with closing(StateDirectory(path, "test", number)) as directory:
+        directory._store("replicas", msgpack.packb((2, [], None, (), [("s",)], [])))
+    for file in (path / "stores", *path.glob("facts.*"), *path.glob("states.*")):
+        file.unlink()
+    return path
+
+
+@pytest.mark.parametrize("has_made_store", [False, True])
+def test_a_failed_first_start_does_not_forget_the_names_in_the_file_replicas(tmp_path, has_made_store):
+    with Nodes(tmp_path, 1) as nodes:
+        with closing(StateDirectory(make_former(nodes, 1), "test", 1)) as directory:  # then its port is in use
+            if has_made_store:
+                directory.open_store("states")
+        with pytest.raises(vsync.StateLost):
+            read(nodes.start(1))
+
+
+@pytest.mark.parametrize("file", ["stores", "incarnation"])
+def test_the_loss_of_a_file_does_not_bring_back_the_names_in_the_file_replicas(tmp_path, file):
+    with Nodes(tmp_path) as nodes:
+        paths = [make_former(nodes, number) for number in (1, 2, 3)]
+        for number in (1, 2, 3):
+            nodes.start(number)
+        nodes.together(1, 2, 3)
+        with (member := Text(nodes[2])).replica:
+            member.replica.resume(timeout=WAIT)
+            member.replica.write(b"new", timeout=WAIT)
+        for is_lost in (False, True):  # the first restart gives the node a later view than that of the import
+            nodes.running.pop(1).stop()
+            if is_lost:
+                (paths[0] / file).unlink()
+            nodes.start(1)
+            nodes.together(1, 2, 3)
+            assert read(nodes[1]) == b"new"
 
 
 def test_a_snapshot_file_is_imported_whole_by_resume_and_then_ignored(tmp_path):
