@@ -80,7 +80,7 @@ class Commands:
 
     async def run(self, verb: str, args: Mapping[str, Any], uid: int) -> Mapping[str, Any]:
         """Return the reply to the user ``uid``. Raises ``VsyncError``."""
-        shape = _ARGUMENTS[verb]
+        shape, args = _ARGUMENTS[verb], {"voters": None, **args}  # the only optional argument
         if not fits(dict(args), shape):
             raise RequestFailed("invalid", f"{verb} needs these arguments: {', '.join(shape)}")
         result: Mapping[str, Any] = await getattr(self, f"_{verb}")(**{name: args[name] for name in shape})
