@@ -9,8 +9,10 @@ from dlm.table import facts
 from tests.dlm.disks import COUNTER, DiskStage
 from tests.dlm.keeping import KEEP_S, LEASE_S
 from tests.dlm.raw_sessions import Raw, secret
+from tests.lab.locks.facts.mutants import MUTANTS
 from tests.lab.ring.frame_faults import MESSAGE_FRAMES, TYPE_AT
 from tests.lab.ring.simulator.host import SESSION
+from tests.mutation import fails_with, named
 from vsync.store.copies import Copy
 
 
@@ -127,6 +129,7 @@ def test_a_value_that_was_found_on_one_disk_is_stored_again_before_it_is_read():
     assert stage.add(2, None) == 1
 
 
+@fails_with(named(MUTANTS, "stored facts count as a saved table"))
 def test_a_table_from_stored_facts_waits_for_kept_locks():
     stage = DiskStage()
     stage.add(1)
@@ -148,6 +151,7 @@ def pinned_and_kept(stage, node=1, **args):
     return client
 
 
+@fails_with(named(MUTANTS, "a refused RESUME proves that a fact was written"))
 def test_a_refused_resume_proves_no_write_that_the_disks_lack():
     stage = DiskStage()
     client = pinned_and_kept(stage)
@@ -254,6 +258,7 @@ def test_after_the_loss_of_most_copies_locks_work_and_facts_raise_until_that_is_
     assert stage.add(3) == 2
 
 
+@fails_with(named(MUTANTS, "votes change before the facts are stored"))
 def test_votes_change_only_when_a_quorum_has_stored_the_view():
     stage = DiskStage()
     stage.hang(2, 3)

@@ -4,7 +4,6 @@ import pytest
 
 import dlm
 from dlm.client.session.core.lock_record import Record
-from dlm.client.session.handle import LockHandle
 from dlm.client.session.keeping.moves import Moves
 from dlm.node.locks.handles import OPEN
 from dlm.node.locks.request_timeouts import SLACK
@@ -12,9 +11,8 @@ from dlm.table.messages import key_of
 from dlm.table.names.history import plain
 from tests.dlm.hold_limits import LIMIT_S, SLACK_S, limited, local_and_remote, passes_on
 from tests.dlm.keeping import FOREVER, KEEP_S, LEASE_S, KeepStage
-from tests.lab.mutant import FIRST
-from tests.mutation import fails_with, reverted
-from vsync.testing.evs_views import Violation
+from tests.lab.locks.swarm.mutants import MUTANTS
+from tests.mutation import fails_with, named, reverted
 
 
 @local_and_remote
@@ -93,7 +91,7 @@ def paused_before_the_reply(stage, pause_s):
     return call
 
 
-@fails_with(reverted(LockHandle._start_hold_limit, FIRST, "return"), raises=(AssertionError, Violation))
+@fails_with(named(MUTANTS, "hold limit: the handle counts from when the reply is read"))
 def test_a_pause_before_the_reply_is_read_counts_as_holding():
     stage = KeepStage()
     call = paused_before_the_reply(stage, LIMIT_S / 2)

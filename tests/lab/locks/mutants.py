@@ -102,12 +102,6 @@ SLOW_TOKEN = _stress(
     timing=scaled(0.2), chaos=2_000_000, crash=1, pause=1, evidence=1.0, fault_interval=150_000,
     links=LinkOptions(15_000, 20_000),
 )  # fmt: skip
-#: Clocks that drift as much as is allowed, and a fast token: so only the allowance for drift separates the lease
-#: from the grace period.
-DRIFT = _stress(
-    timing=replace(scaled(0.2), hold=1_000, linger=200), drift_ppm=10_000, crash=1, evidence=1.0,
-    fault_interval=200_000, links=LinkOptions(50, 100),
-)  # fmt: skip
 #: An operator changes the settings, and daemons crash while clients still rely on their leases.
 CONFIGURED = _stress(crash=1, evidence=1.0, fault_interval=500_000, chaos=3_000_000, settings_interval=300_000)
 #: Few faults besides those that come with the clients (``unheard``, ``claiming``).
@@ -152,8 +146,6 @@ claiming = _clients(idle=1_000, sudden=0.05)
 visiting = _clients(clients=1, names=6, interval=8_000, idle=500)
 #: With the fault of ``tests.lab.locks.unheard_node``.
 unheard = _clients(names=2, interval=10_000, unheard=60_000)
-#: The same with names that are mostly free.
-unheard_at_rest = _clients(clients=1, names=2, interval=8_000, idle=500, unheard=40_000)
 #: The same with ``answer = "stable"``.
 unheard_stable = _clients(
     clients=1, names=6, interval=8_000, idle=500, unheard=200_000, space=lockspace_options.Options(stable=True)
@@ -197,7 +189,7 @@ MUTANTS = (
         (Transitions.enter_frozen, "in prefix", "in prefix + _"), stress=CALM_5, plugins=unheard),
     _mutant("what was held back counts in the epoch of the old view", "K3, B3",
         (surviving_state.primary_view, FIRST, "prefix, rest = [*prefix, *rest], []"),
-        stress=CALM, plugins=unheard_at_rest),
+        is_scripted=True),
     _mutant("the shortest prefix goes on", "K4, C1",
         (surviving_state._longest_copy, "max(summary.applied", "min(summary.applied"), stress=PARTS),
     _mutant("who is behind starts over", "K4",
@@ -257,7 +249,7 @@ MUTANTS = (
             "e.send(sender.node, encode_receipt(e.headers[RECEIPT], Receipt(ring.id, receipt.wanted, 0)))"),
         stress=CALM, plugins=unheard_stable),
     _mutant("the grace period does not mind drifting clocks", "K10, D3",
-        (lease.stretched, FIRST, "return lease"), stress=DRIFT, plugins=holding),
+        (lease.stretched, FIRST, "return lease"), is_scripted=True),
     _mutant("a lease in a minority's ring", "K10",
         (Lease.installed, "view.primary and current", "True"), stress=CUT_OFF, plugins=holding),
     _mutant("a new life has the old generation", "D9",

@@ -47,11 +47,6 @@ LOSSES = Options(
 )
 #: A busy ring. In an idle one, accepted duplicates of the token would multiply without end before they do harm.
 DUPLICATES = Options(nodes=3, timing=scaled(0.2), send_interval=3_000, links=LinkOptions(duplicate=0.02))
-#: Members restart within milliseconds while their last packets are on a long way, and some reach one survivor only.
-LATE = Options(
-    nodes=3, timing=scaled(0.2), crash=4, fast_restart=1.0, fault_interval=60_000, send_interval=3_000,
-    packet_bytes=100, links=LinkOptions(300, 900, loss=0.02, reorder=0.5, reorder_delay=20_000),
-)  # fmt: skip
 #: Two nodes that lose sight of each other and die while they write, all the time.
 LONERS = Options(
     nodes=2, timing=scaled(0.1), chaos=1_000_000, send_interval=100_000, crash=2, partition=1,
@@ -127,7 +122,7 @@ MUTANTS = (
         (delivery.deliver, "packet.flags & SAFE", "False")),
     RingMutant("the old ring's window stays open while committed", "",
         (token_visit.on_data, "e.state in _OLD_RING_OPEN", "e.ring.id == ring_id"),
-        stress=LATE, is_scripted=True),
+        is_scripted=True),
     RingMutant("the record is written after the token has left", "",
         (Engine.take_outputs, "return out", "return sorted(out, key=lambda x: type(x).__name__ == 'Persist')"),
         stress=LONERS),
@@ -200,7 +195,7 @@ MUTANTS = (
         stress=NODES_HURRY),
     RingMutant("the nodes change while a view is installed", "CHAIN-C8",
         (NodesService.deliver, "installing or view is None or not self.host.in_view()", "view is None"),
-        stress=NODES_HURRY, is_scripted=True),
+        is_scripted=True),
     RingMutant("who missed a change of the quorum counts by the former one", "QUO-Q1",
         (counted_node_list.assign_votes, "if node_list.settings else", "if False else"), stress=CONFIGURED),
     RingMutant("who missed a change of the timers keeps the former ones", "SETTINGS",

@@ -5,7 +5,9 @@ import pytest
 from dlm.protocol.modes import EX, NL
 from dlm.table.bodies import Cause
 from dlm.table.messages import Kind
+from tests.lab.locks.swarm.mutants import MUTANTS
 from tests.live.cores import Cores
+from tests.mutation import fails_with, named
 from vsync.core.overload import LEAST, LEAST_WINDOW, MOST_WINDOW, TARGET
 from vsync.service import Credentials
 from vsync.types import limits
@@ -131,9 +133,15 @@ def test_an_idle_ring_has_shown_no_rate():
     assert call_steadily(cores, LEAST + 1)
 
 
+@fails_with(named(MUTANTS, "overload: the allowance may fall to zero"))
 def test_the_allowance_never_falls_to_zero():
     cores = SlowCores()
     cores.cost = int(2 * TARGET * cores[1].config.timing.hold) // LEAST
+
+    def check():
+        assert cores.admission.allowance >= LEAST
+
+    cores.stop_when = check
     cores.until_answered(cores.locks(GREEDY, 10 * LEAST))
     assert cores.admission.allowance == LEAST
 

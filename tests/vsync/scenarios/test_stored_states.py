@@ -9,9 +9,10 @@ from tests.lab.ring.disks.plan import TIMING
 from tests.lab.ring.simulator.machine import FULL, HUNG
 from tests.lab.ring.simulator.options import LinkOptions, Options
 from tests.lab.ring.states.episodes import Episodes
+from tests.lab.ring.states.mutants import MUTANTS
 from tests.lab.ring.states.plan import Plan
 from tests.lab.ring.states.world import World
-from tests.mutation import fails_with, reverted
+from tests.mutation import fails_with, named, reverted
 from vsync.services.states.log import Log
 from vsync.types.views import QuorumConfig
 
@@ -90,6 +91,7 @@ def test_nodes_that_have_announced_their_stamps_confirm_nothing_in_the_old_view(
     assert world.wait(2, lambda: call.outcome == "ok")
 
 
+@fails_with(named(MUTANTS, "states: a blank disk counts beside an older copy"))
 def test_a_blank_and_a_stale_disk_wait_for_the_third(begin):
     operator, a, b, c = begin()
     operator.spoil([c], HUNG)

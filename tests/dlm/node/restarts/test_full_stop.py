@@ -64,6 +64,19 @@ def test_a_saved_table_has_the_messages_that_its_node_has_not_delivered():
     assert table.applied == ahead.table.applied
 
 
+@fails_with(named(MUTANTS, "full stop: a node leaves before its own announcement"))
+def test_a_node_does_not_leave_before_its_announcement_is_ordered():
+    """Another member may be stopping simultaneously, and then no quorum would stay."""
+    stage = KeepStage(3)
+    node, full_stop = stage.cluster[3], stage.locks.lockers[3].full_stop
+    let_go = stage.delay_messages(3)
+    node.core.prepare_to_leave(node.clock())
+    stage.cluster.advance(LEASE_S / 4)
+    assert not full_stop.lets_leave()
+    let_go()
+    stage.until(full_stop.lets_leave)
+
+
 def test_autopilot_learns_which_members_are_stopping():
     stage = KeepStage(3)
     stage.cluster[3].core.prepare_to_leave(stage.cluster[3].clock())
@@ -152,6 +165,7 @@ def test_a_lock_that_cannot_be_kept_delays_the_stop_by_one_lease_only():
     assert stage.cluster.now - began < 2 * LEASE_S
 
 
+@fails_with(named(MUTANTS, "full stop: a node without a quorum waits for the keep time"))
 @pytest.mark.parametrize("remote", [False, True])
 def test_a_node_that_the_others_have_left_behind_stops_before_its_kept_locks_expire(remote):
     """Node 1 misses the stop of the others, so the KEEP of its second program can never be confirmed."""
@@ -188,6 +202,10 @@ def test_a_rolling_restart_writes_no_file_and_pauses_nobody():
     assert not held.kept
 
 
+@fails_with(
+    named(MUTANTS, "full stop: the only node with the table leaves a quorum of joiners"),
+    named(MUTANTS, "full stop: a node leaves while other members lack the table"),
+)
 def test_the_last_node_with_the_table_waits_until_quicker_nodes_have_received_it():
     stage = KeepStage()
     held = stage.holder(remote=False, keep=None, node=1)[1]

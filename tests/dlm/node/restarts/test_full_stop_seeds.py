@@ -3,6 +3,8 @@
 from dlm.table.copies.backlog import PORTION
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
 from tests.lab.locks.programs.beliefs import would_be_valid
+from tests.lab.locks.swarm.mutants import MUTANTS
+from tests.mutation import fails_with, named
 
 
 def test_a_single_node_answers_a_resume_that_is_delivered_during_long_work():
@@ -23,6 +25,7 @@ def test_a_single_node_answers_a_resume_that_is_delivered_during_long_work():
     assert held.valid
 
 
+@fails_with(named(MUTANTS, "full stop: a stopping node does not wait for the reports of the others"))
 def test_a_paused_node_gives_a_late_client_time_to_read_the_reply_to_keep():
     """The node reported that it was ready as soon as it had sent the reply, and the lease ended first."""
     stage = KeepStage()

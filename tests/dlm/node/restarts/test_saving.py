@@ -8,7 +8,8 @@ from dlm.node.failures.node_fencing import STARTUP_US
 from dlm.table.copies import saved_table
 from dlm.table.copies.keep_time import KeepTime
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
-from tests.mutation import fails_with, reverted
+from tests.lab.locks.swarm.mutants import MUTANTS
+from tests.mutation import fails_with, named, reverted
 from vsync.core import saved_state
 from vsync.testing.observations import Noted
 
@@ -56,6 +57,7 @@ def test_a_period_stays_recorded_however_long_the_stop_lasts():
     assert len(runs) == 1
 
 
+@fails_with(named(MUTANTS, "full stop: a loaded table is not saved again"))
 def test_a_node_that_is_stopped_again_before_a_quorum_has_formed_saves_its_table_again():
     stage = KeepStage()
     _, held = stage.holder(remote=False)

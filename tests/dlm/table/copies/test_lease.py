@@ -11,7 +11,8 @@ from dlm.table.copies.surviving_state import StateSummary
 from tests.dlm.bus import LEASE
 from tests.dlm.lease_hosts import NEW, OLD, A, B, C, host
 from tests.dlm.told import Told
-from tests.mutation import fails_with, reverted
+from tests.lab.locks.mutants import MUTANTS
+from tests.mutation import fails_with, named, reverted
 from vsync.types.views import NO_RING, Entry, Member, QuorumResult, RingId, View
 
 L = 2_000_000
@@ -29,6 +30,7 @@ def running(now: int = 100) -> Lease:
     return lease
 
 
+@fails_with(named(MUTANTS, "the grace period does not mind drifting clocks"))
 def test_a_lease_outlives_any_clock_within_the_drift() -> None:
     """Our clock may be 1 % fast and the other's 1 % slow."""
     assert stretched(L) * 99 // 101 >= L

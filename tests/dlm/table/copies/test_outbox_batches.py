@@ -14,7 +14,8 @@ from dlm.table.copies.outbox import BATCH_BYTES, BATCH_MESSAGES, MAX_IN_FLIGHT, 
 from dlm.table.messages import BATCH_START, Kind, decode, encode, encode_batch
 from tests.dlm.bus import Bus
 from tests.dlm.keeping import LEASE_S, KeepStage
-from tests.mutation import fails_with, reverted
+from tests.lab.locks.swarm.mutants import MUTANTS
+from tests.mutation import fails_with, named, reverted
 from vsync.types.views import RingId
 
 RING = RingId(10, 1)
@@ -57,6 +58,18 @@ def test_other_messages_keep_their_place_between_the_batches():
     add_keeps(box, 2)
     box.flush(queue)
     assert queue.taken == [[1, 2, 3], [4], [5, 6]]
+
+
+@fails_with(named(MUTANTS, "overload: the outbox is not paced"))
+def test_requests_that_have_gathered_before_a_view_wait_for_the_allowance():
+    box, queue = batching_outbox()
+    box.add(Kind.CANCEL, (b"\0n", 1, 1, 0, 0, None))
+    queue.admits = lambda work: False
+    box.flush(queue)
+    assert queue.taken == []
+    del queue.admits
+    box.flush(queue)
+    assert queue.taken == [[1]]
 
 
 def test_a_batch_is_limited_in_messages_and_in_bytes():

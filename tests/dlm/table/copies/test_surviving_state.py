@@ -10,6 +10,8 @@ from dlm.table.copies.surviving_state import StateSummary, decide_view
 from dlm.table.messages import Kind, key_of
 from dlm.table.turn_budget import ITEM_COST
 from tests.dlm.bus import LEASE, MS, Bus
+from tests.lab.locks.mutants import MUTANTS
+from tests.mutation import fails_with, named
 from vsync.types.views import NO_RING, Entry, Member, QuorumResult, RingId, View
 
 R = key_of("default", b"R")
@@ -55,6 +57,7 @@ def test_k4_whose_state_goes_on(entries: dict[int, tuple[StateSummary, RingId]],
     assert decide_view(view).continuing == expected
 
 
+@fails_with(named(MUTANTS, "what was held back counts in the epoch of the old view"))
 def test_k3_held_back_messages_count_if_the_view_is_primary() -> None:
     bus = Bus()
     shared(bus)

@@ -36,13 +36,12 @@ MUTANTS = (
     Mutant("a copy of the facts proves that no lock needs a recovery", "FACT-RECOVERY",
         (surviving_state.empty_view, "if had_table:", "if False:"), needs=episodes("abandon")),
     Mutant("stored facts count as a saved table", "GRANT-Q2",
-        (KeepTime._wait_in, "if decision.with_table:", "if decision.sources:"),
-        needs=episodes("cut_short", "abandon")),
+        (KeepTime._wait_in, "if decision.with_table:", "if decision.sources:"), is_scripted=True),
     # rule 6
     Mutant("votes change before the facts are stored", "FACT-LOST",
-        (Store.allows_votes, FIRST, "return True"), needs=episodes("outvote")),
+        (Store.allows_votes, FIRST, "return True"), is_scripted=True),
     Mutant("a refused RESUME proves that a fact was written", "FACT-LOST",
-        (deferred_replies._why_no_proof, FIRST, "return ''"), needs=episodes("cut_short")),
+        (deferred_replies._why_no_proof, FIRST, "return ''"), is_scripted=True),
     Mutant("all nodes with the highest stamp build the table", "TABLE",
         (Transitions._start_over, FIRST,
             "me, facts = self._node.replica.me, decision.facts\n"

@@ -315,6 +315,7 @@ class Worker:
                 else:
                     locks = dlm.Client._over(ipc.connect(url, name))
                 views = Views(locks) if self._spaces else None
+                assert locks._session is not None
                 self._session = Session(node, locks._session.channel, locks, views, self._moves)
             except (NotConnected, dlm.NotConnected):
                 continue

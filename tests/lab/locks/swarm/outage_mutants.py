@@ -34,7 +34,7 @@ OF_OUTAGES = (
     Mutant("late: the end of a block does not wait for the verdict", "VERDICT",
         (AnyHandle._wait_at_end_of_block, FIRST, "return")),
     Mutant("late: the end of a block ignores the verdict", "UNBROKEN",
-        (AnyHandle._wait_at_end_of_block, FIRST, "return self._abandon()")),
+        (AnyHandle._wait_at_end_of_block, FIRST, "return self._abandon()"), is_scripted=True),
     Mutant("late: the record of a job does not wait for the verdict", "VERDICT",
         (pins.write_and_release, "await held._wait_for_verdict(deadline.rest())", "pass")),
     Mutant("late: a lock returns after on_lost", "FORSAKEN",

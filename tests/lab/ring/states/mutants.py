@@ -27,7 +27,7 @@ MUTANTS = (
     Mutant("states: last_man_standing takes a majority of old copies", "STATE-STALE",
         (copies._have_all_changes, "if not any(", "if True or not any("), needs=episodes("shrink")),
     Mutant("states: a blank disk counts beside an older copy", "STATE-ORDER",
-        (copies.choose, " <= best.view", ""), needs=episodes("blank")),
+        (copies.choose, " <= best.view", ""), is_scripted=True),
     Mutant("states: a start without proof is not recorded", "STATE-EMPTY",
         (Catalog.begin_view, FIRST, "doubt = ''"), needs=episodes("reform")),
     Mutant("states: a name that may have been lost begins empty", "STATE-EMPTY",

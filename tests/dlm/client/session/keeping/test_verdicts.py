@@ -29,8 +29,9 @@ from tests.dlm.client.session.keeping.faults import (
 )
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
 from tests.lab.locks.programs.beliefs import would_be_valid
+from tests.lab.locks.swarm.mutants import MUTANTS
 from tests.lab.mutant import FIRST
-from tests.mutation import fails_with, reverted
+from tests.mutation import fails_with, named, reverted
 
 # -- the rule
 
@@ -234,6 +235,7 @@ def test_the_node_counts_only_the_locks_that_a_stall_has_really_cost():
     [lambda c: c.lock("r"), lambda c: c.all("r", "s"), lambda c: c.semaphore("r", 2)],
     ids=["lock", "all", "permit"],
 )
+@fails_with(named(MUTANTS, "late: the end of a block ignores the verdict"))
 @pytest.mark.parametrize("fault", FAULTS)
 def test_the_end_of_a_block_waits_for_the_verdict(fault, lock):
     block = InBlock(lock=lock)

@@ -62,6 +62,7 @@ def test_callers_leave_the_connection_to_a_starved_tunnel_until_it_recovers(site
     until(lambda: channel.call(*ROUND_TRIP) is not None and own_writes)
 
 
+@pytest.mark.smoke
 @fails_with(reverted(RemoteChannel._take_replies, "if would_overtake or", "if"))
 def test_a_reply_does_not_overtake_a_frame_that_the_reader_is_handling(site):
     channel = site.connect(site.url("a"))._latest_session.channel
