@@ -215,7 +215,7 @@ class StoreFile:
         """The connection is a local variable: a forked child that closed it would delete its parent's log."""
         work, problem = self._work.get(), ""
         suspect: _Work | None = None  # its last attempt has failed in a way that suggests corruption
-        has_failed_sync = False
+        log_may_have_gap = True  # a sync may have failed before this start
         while work is not None:
             try:
                 if self._number and not self._exists(".db"):
@@ -226,16 +226,16 @@ class StoreFile:
                             found = db.execute("SELECT value FROM blocks WHERE key = ?", (work[0].key,)).fetchone()
                             work[1](found[0] if found and type(found[0]) is bytes else None)
                         else:
-                            if has_failed_sync:
+                            if log_may_have_gap:
                                 _merge_log(db)
-                                has_failed_sync = False
+                                log_may_have_gap = False
                             self._write(db, written, work[0])
                             work[1](problem := "")
                         work = self._next_work(db)
             except (OSError, sqlite3.Error) as error:
                 if work is None or self._closed.is_set():
                     return
-                has_failed_sync |= getattr(error, "sqlite_errorcode", None) == sqlite3.SQLITE_IOERR_FSYNC
+                log_may_have_gap |= getattr(error, "sqlite_errorcode", None) == sqlite3.SQLITE_IOERR_FSYNC
                 is_repeated = suspect is work
                 if isinstance(work[0], ReadBlock):
                     suspect = work

@@ -5,7 +5,7 @@ import os
 import queue
 import shutil
 import sqlite3
-from contextlib import closing
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
@@ -73,38 +73,60 @@ def connect_with(monkeypatch, factory):
     monkeypatch.setattr(sqlite3, "connect", lambda *args, **options: connect(*args, factory=factory, **options))
 
 
-def test_the_writes_after_a_failed_sync_survive_a_power_cut(folder, tmp_path, monkeypatch):
-    """Linux marks the pages of a failed sync as clean, so they reach the disk only if they are written again."""
-    log, unsynced = folder / "states.db-wal", []
+class Syncs:
+    """From the write of ``during`` on, every sync fails, until the test clears ``is_down``.
 
-    class FailsOneSync(sqlite3.Connection):
-        has_failed = False
+    Linux marks the pages of a failed sync as clean, so they reach the disk only if they are written again.
+    """
 
-        def execute(self, statement, values=()):
-            if unsynced or b"during" not in values:
+    def __init__(self, folder, monkeypatch):
+        self.is_down, self._folder, self._unsynced = False, folder, b""
+        syncs, log = self, folder / "states.db-wal"
+
+        class Connection(sqlite3.Connection):
+            def execute(self, statement, values=()):
+                if b"during" in values and not syncs._unsynced:
+                    start = log.stat().st_size
+                    super().execute(statement, values)
+                    syncs.is_down, syncs._unsynced = True, log.read_bytes()[start:]
+                if syncs.is_down and not statement.lstrip().startswith("SELECT"):
+                    error = sqlite3.OperationalError("disk I/O error")
+                    error.sqlite_errorcode = sqlite3.SQLITE_IOERR_FSYNC
+                    raise error
                 return super().execute(statement, values)
-            start = log.stat().st_size
-            super().execute(statement, values)
-            unsynced.append(log.read_bytes()[start:])
-            self.has_failed, error = True, sqlite3.OperationalError("disk I/O error")
-            error.sqlite_errorcode = sqlite3.SQLITE_IOERR_FSYNC
-            raise error
 
-        def close(self):
-            """Closing merges the log, but not while the disk fails."""
-            files = {path: path.read_bytes() for path in folder.glob("states.db*") if self.has_failed}
-            super().close()
-            for path, content in files.items():
-                path.write_bytes(content)
+            def close(self):
+                """Closing merges the log, but not while the disk fails."""
+                files = {path: path.read_bytes() for path in folder.glob("states.db*") if syncs.is_down}
+                super().close()
+                for path, content in files.items():
+                    path.write_bytes(content)
 
-    connect_with(monkeypatch, FailsOneSync)
-    with closing(Opened(folder)) as node:
+        connect_with(monkeypatch, Connection)
+
+    def cut_power(self):
+        """Return a directory with what the disk has."""
+        disk = shutil.copytree(self._folder, self._folder.with_name("after the power cut"))
+        log = disk / "states.db-wal"
+        log.write_bytes(log.read_bytes().replace(self._unsynced, bytes(len(self._unsynced))))
+        return disk
+
+
+@pytest.mark.parametrize("restarts", [False, True], ids=["repeated", "restarted"])
+def test_the_writes_after_a_failed_sync_survive_a_power_cut(folder, monkeypatch, restarts):
+    syncs = Syncs(folder, monkeypatch)
+    with ExitStack() as stack:
+        node = stack.enter_context(closing(Opened(folder)))
         assert node.write(b"before") == ""
-        assert (node.write(b"during"), node.result()) == ("disk I/O error", "")
+        assert (node.write(b"during"), node.result()) == ("disk I/O error",) * 2
+        if restarts:
+            node.close()
+            node = stack.enter_context(closing(Opened(folder)))
+        syncs.is_down = False
+        if not restarts:
+            node.finish_write()
         assert node.write(b"after") == ""
-        disk = shutil.copytree(folder, tmp_path / "after the power cut")
-    (pages,) = unsynced
-    (disk / log.name).write_bytes((disk / log.name).read_bytes().replace(pages, bytes(len(pages))))
+        disk = syncs.cut_power()
     assert_intact(disk, b"after")
 
 
