@@ -31,14 +31,14 @@ STYLES = {
     "fastapi": ["def-handler", "def-dependency", "reentrant-dependency", "async-handler", "async-dependency"],
     "django": ["sync-view", "async-view"],
 }
-UVICORN = "uvicorn --host 127.0.0.1 --port {port} --no-access-log tests.frameworks.apps."
-GUNICORN = "CONN_MAX_AGE=600 gunicorn --bind 127.0.0.1:{port} --threads 12 tests.frameworks.apps."
+UVICORN = "uvicorn --host 127.0.0.1 --port {port} --no-access-log "
+GUNICORN = "CONN_MAX_AGE=600 gunicorn --bind 127.0.0.1:{port} --threads 12 "
 #: Under gunicorn each async view has its own event loop. Under uvicorn each sync view has its own thread.
 SERVERS = {
-    **{("fastapi", node): UVICORN + "fastapi_counter:app" for node in NODES},
-    ("django", "a"): GUNICORN + "django_counter:wsgi",
-    ("django", "b"): GUNICORN + "django_counter:wsgi",
-    ("django", "c"): UVICORN + "django_counter:asgi",
+    **{("fastapi", node): UVICORN + "tests.frameworks.apps.fastapi_counter:app" for node in NODES},
+    ("django", "a"): GUNICORN + "tests.frameworks.apps.django_counter:wsgi",
+    ("django", "b"): GUNICORN + "tests.frameworks.apps.django_counter:wsgi",
+    ("django", "c"): UVICORN + "tests.frameworks.apps.django_counter:asgi",
 }
 
 

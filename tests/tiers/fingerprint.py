@@ -72,11 +72,13 @@ class Fingerprints:
                     modules += [module, *(f"{module}.{alias.name}" for alias in names)]
                 case ast.Constant(value=str(text)) if node not in comments:
                     modules += re.findall(r"\b(?:tests|docs)(?:\.\w+)+", text)  # as in ``python -m``
-                    paths += re.findall(r"^\.?\w[\w./-]{0,200}$", text)
+                    paths += re.findall(r"^\.?\w[\w./-]{0,200}$", text.partition("::")[0])
         used = [each for module in set(modules) for each in self._files_of_module(module)]
-        for path in (base / name for name in set(paths) for base in (file.parent, self._root)):
-            if path.is_file() or _is_data_directory(path):
-                used += _files_in(path)
+        for name in set(paths):
+            for path in (file.parent / name, self._root / name):
+                # A directory of tests counts by its full name, as in the arguments of a nested pytest.
+                if path.is_file() or _is_data_directory(path) or re.match(r"tests/\w", name):
+                    used += _files_in(path)
         return used
 
     def _files_of_module(self, module):

@@ -39,16 +39,21 @@ class Results:
         runs = defaultdict(list)
         for log in filter(Path.exists, map(self.log_of, set(map(file_of, cases)))):
             for row in map(json.loads, log.read_text("utf-8").splitlines()):
-                runs[row["case"]].append(row["passed"])
+                if row.get("excuse") in (None, os.environ.get("EXPECTED_SKIPS")):
+                    runs[row["case"]].append(row["passed"])
         return {case: runs[case] for case in cases}
 
     def is_outdated(self, file):
         return self._fingerprints.has_changed(file)
 
-    def add(self, case, passed, seconds):
+    def add(self, case, passed, seconds, is_skipped=False):
+        """A skip counts only for the runs that expect the same skips."""
+        row = {"case": case, "passed": passed, "seconds": round(seconds, 2)}
+        if is_skipped:
+            row["excuse"] = os.environ.get("EXPECTED_SKIPS", "")
         self._directory.mkdir(exist_ok=True)
         with self.log_of(file_of(case)).open("a", encoding="utf-8") as log:
-            log.write(json.dumps({"case": case, "passed": passed, "seconds": round(seconds, 2)}) + "\n")
+            log.write(json.dumps(row) + "\n")
 
 
 class Recorder:
@@ -59,6 +64,7 @@ class Recorder:
 
     def __init__(self, root):
         self._results, self._reports = Results(root), []
+        self._passed = defaultdict(list)  # in this process, by their file
 
     @pytest.hookimpl(trylast=True)
     def pytest_collection_modifyitems(self, config, items):
@@ -70,14 +76,25 @@ class Recorder:
         self._reports.append(report)
 
     @pytest.hookimpl(wrapper=True)
-    def pytest_runtest_protocol(self, item):
+    def pytest_runtest_protocol(self, item, nextitem):
         self._reports = []
         result = yield  # Ctrl-C raises here, and nothing is stored
         # After an edit during the run, the result belongs to neither source.
         if not self._results.is_outdated(file_of(item.nodeid)):
-            passed = not any(report.failed for report in self._reports)
-            self._results.add(item.nodeid, passed, sum(report.duration for report in self._reports))
+            self._store(item, ends_scope=nextitem is None or nextitem.parent is not item.parent)
         return result
+
+    def _store(self, item, ends_scope):
+        reports, file = self._reports, file_of(item.nodeid)
+        passed = not any(report.failed for report in reports)
+        is_skipped = passed and any(report.skipped and not hasattr(report, "wasxfail") for report in reports)
+        self._results.add(item.nodeid, passed, sum(report.duration for report in reports), is_skipped)
+        if passed:
+            self._passed[file].append(item.nodeid)
+        elif ends_scope and any(report.failed and report.when == "teardown" for report in reports):
+            # Any user of a shared fixture can have caused this, and the last case would pass if it ran alone.
+            for case in self._passed.pop(file, []):
+                self._results.add(case, False, 0)
 
 
 def pytest_configure(config):

@@ -43,7 +43,10 @@ FILES = {
     "docs/other.md": "",
     "tests/conftest.py": "from tests.tiers.kinds import *\n"
     "def pytest_addoption(parser): parser.addoption('--tier'); parser.addoption('--fork', action='store_true')\n",
-    "tests/rig.py": '"""See docs/other.md."""\nVALUE = ["docs/used.md", "-m tests.lab.program", "samples"]\n',
+    "tests/rig.py": '"""See docs/other.md."""\nVALUE = ["docs/used.md", "-m tests.lab.program", "samples"]\n'
+    'NESTED = ["tests/nested", "tests/single/test_one.py::test_case", "area", "tests/"]\n',
+    "tests/nested/test_inner.py": "",
+    "tests/single/test_one.py": "",
     "tests/samples/stored": "",
     "tests/lab/program/__main__.py": "",
     "tests/lab/unused.py": "",
@@ -122,3 +125,39 @@ def test_a_result_does_not_count_if_its_source_has_changed_meanwhile(live, proje
     assert live(EDIT="1")[0] == 1
     (project / "tests/rig.py").write_text(FILES["tests/rig.py"])
     assert "timing" in live()[1]
+
+
+SHARING = """
+import os, pytest
+
+@pytest.fixture(scope="module")
+def shared():
+    users = []
+    yield users
+    assert "harmful" not in users
+
+@pytest.mark.live
+@pytest.mark.parametrize("name", ["harmful", "last"])
+def test_uses(shared, name): shared.append(name)
+
+@pytest.mark.live
+def test_apart(): ...
+"""
+
+
+@pytest.mark.long
+def test_a_failed_teardown_fails_all_cases_that_have_shared_the_fixture(live, project):
+    (project / "tests/area/test_other.py").write_text(SHARING)
+    for _ in range(2):
+        code, _, output = live("area/test_other.py")
+        assert code == 1
+        assert "FAILED tests/area/test_other.py::test_uses[harmful]" in output
+
+
+@pytest.mark.long
+def test_a_skipped_case_counts_only_while_its_skip_is_expected(live, project):
+    (project / "tests/area/test_other.py").write_text(
+        "import pytest\n@pytest.mark.live\ndef test_skips(): pytest.skip('no IPv6')\n"
+    )
+    assert live("area/test_other.py", EXPECTED_SKIPS="IPv6")[0] == 0
+    assert live("area/test_other.py", "--status", EXPECTED_SKIPS="")[0] == 1
