@@ -21,7 +21,7 @@ REFERENCE = (ROOT / "docs/reference/metrics.md").read_text()
 CASES = Path(__file__).with_name("alerts_test.yml")
 
 
-@pytest.mark.long
+@pytest.mark.live
 def test_promtool_accepts_the_configuration_and_the_rules_fire_in_time():
     promtool("check", "config", "--lint-fatal", CONFIGS / "prometheus.yml")
     promtool("test", "rules", CASES)

@@ -88,7 +88,7 @@ def test_the_example_with_and_without_its_optional_lines(root, tmp_path):
         assert load_services(load(tmp_path / "file", "beta").cluster)
 
 
-@pytest.mark.long
+@pytest.mark.live
 def test_systemd_analyze(root, tmp_path):
     unit = root / "usr/lib/systemd/system/vsyncd.service"
     (tmp_path / "sysinit.target").write_text("[Unit]\n")
@@ -97,6 +97,7 @@ def test_systemd_analyze(root, tmp_path):
     run("systemd-analyze", "security", "--offline=yes", "--threshold=20", unit, **env)
 
 
+@pytest.mark.live
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
 def test_sysusers_and_tmpfiles(root):
     key = root / "etc/vsync/cluster.key"
@@ -115,7 +116,7 @@ def test_sysusers_and_tmpfiles(root):
     assert (root / "run/vsync").is_dir()
 
 
-@pytest.mark.long
+@pytest.mark.live
 def test_man_shows_every_command_with_every_option(root, tmp_path):
     commands = all_commands()
     assert {"vsyncd", "vsync nodes add", "dlm space set"} <= set(commands)
@@ -129,7 +130,9 @@ def test_man_shows_every_command_with_every_option(root, tmp_path):
             assert text in " ".join(page.split()), words
 
 
-@pytest.mark.parametrize("shell", ["bash", "zsh", pytest.param("fish", marks=pytest.mark.long)])
+@pytest.mark.parametrize(
+    "shell", ["bash", *(pytest.param(each, marks=pytest.mark.live) for each in ("zsh", "fish"))]
+)
 @pytest.mark.parametrize(
     ("line", "expected"),
     [

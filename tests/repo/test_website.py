@@ -54,6 +54,7 @@ def browser():
         yield browser
 
 
+@pytest.mark.live
 @pytest.mark.skipif(bool(MISSING), reason=f"needs {MISSING}")
 @pytest.mark.parametrize(("words", "page"), SEARCHES.items())
 def test_the_search_ranks_the_right_page_among_the_first_three(site, browser, words, page):

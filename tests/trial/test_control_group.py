@@ -29,6 +29,7 @@ def controller():
         pytest.skip(f"no control group can be made here: {error}")
 
 
+@pytest.mark.live
 def test_the_group_limits_its_members_to_one_cpu_and_is_removed(controller):
     with control_group() as members:
         group = members.parent
@@ -39,6 +40,7 @@ def test_the_group_limits_its_members_to_one_cpu_and_is_removed(controller):
     assert not group.exists()
 
 
+@pytest.mark.live
 def test_a_running_process_is_limited_only_during_the_block(controller):
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as process:
         groups = Path(f"/proc/{process.pid}/cgroup")
@@ -52,6 +54,7 @@ def test_a_running_process_is_limited_only_during_the_block(controller):
     assert not group.exists()
 
 
+@pytest.mark.live
 def test_a_killed_trial_leaves_no_group(controller):
     done = subprocess.run([sys.executable, "-c", KILLED], cwd=ROOT, stdout=subprocess.PIPE, text=True, check=False)
     group = module.CONTROLLER / done.stdout.strip()

@@ -55,7 +55,7 @@ def test_a_byte_order_mark_and_capital_letters_do_not_matter(tmp_path):
     assert (settings.transport.kind, settings.cluster.quorum.policy) == ("udp", "majority")
 
 
-@pytest.mark.long
+@pytest.mark.live
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can check as another user")
 @pytest.mark.parametrize(
     ("of_root", "mode", "state", "code", "says"),

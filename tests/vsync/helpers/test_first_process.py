@@ -11,7 +11,7 @@ import pytest
 
 from tests.vsync.own_network import needs_namespaces
 
-pytestmark = needs_namespaces
+pytestmark = [pytest.mark.live, needs_namespaces]
 
 BIN = Path(sys.executable).parent
 CONTAINER = [

@@ -73,6 +73,7 @@ def test_every_command_is_in_a_list():
         assert words.startswith(NOT_RUN) or any(line.startswith(words) for line in WITH_TOKENS + WITHOUT), words
 
 
+@pytest.mark.live
 @pytest.mark.parametrize(
     "reader",
     [

@@ -1,5 +1,7 @@
 """The server behind the join port, the metrics and the live page."""
 
+import pytest
+
 from tests.vsync.own_network import needs_namespaces, output_in_own_network
 
 PROGRAM = """
@@ -12,6 +14,7 @@ with BoundedServer(("::", 7413), socketserver.BaseRequestHandler):
 """
 
 
+@pytest.mark.live
 @needs_namespaces
 def test_the_ipv6_wildcard_includes_ipv4_despite_bindv6only():
     assert output_in_own_network("echo 1 > /proc/sys/net/ipv6/bindv6only", PROGRAM).split() == ["0", "0"]

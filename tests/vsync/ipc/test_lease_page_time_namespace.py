@@ -40,6 +40,7 @@ def in_namespace(seconds):
     return apart
 
 
+@pytest.mark.live
 @pytest.mark.parametrize("seconds", [100_000, -1])
 def test_a_client_in_a_time_namespace(served, seconds):
     now = boot_us()
@@ -58,6 +59,7 @@ def test_a_client_in_a_time_namespace(served, seconds):
     assert now + LEASE_US - boot_us() - welcome_delay <= rest <= LEASE_US
 
 
+@pytest.mark.live
 def test_the_id_of_a_clock_differs_only_in_another_time_namespace():
     show = [sys.executable, "-c", "from vsync.helpers.clock import clock_id; print(clock_id())"]
     assert int(subprocess.check_output(show, timeout=60)) == clock_id()
@@ -74,6 +76,7 @@ with open("/proc/self/timens_offsets", "w") as file:
 """
 
 
+@pytest.mark.live
 def test_only_a_namespace_without_offsets_has_the_hosts_clock():
     def host_id(*before, first=""):
         return int(subprocess.check_output([*before, sys.executable, "-c", first + SHOW_HOST_ID], timeout=60))
@@ -116,19 +119,19 @@ def connected(request, served, monkeypatch):
     return connect
 
 
-@pytest.mark.long
+@pytest.mark.live
 def test_a_slow_welcome_shortens_no_lease_in_a_namespace_without_offsets(connected):
     assert connected(offset_s=0, slow_welcomes=1) == (0, 1)
 
 
-@pytest.mark.long
+@pytest.mark.live
 def test_a_client_with_another_clock_connects_again_after_a_slow_welcome(connected, served):
     shift, sessions = connected(offset_s=100, slow_welcomes=1)
     assert sessions > 1
     assert 0 <= 100_000_000 - shift <= served.core.config.timing.lease / 4
 
 
-@pytest.mark.long
+@pytest.mark.live
 def test_a_client_accepts_short_leases_if_every_welcome_is_slow(connected):
     shift, sessions = connected(offset_s=100, slow_welcomes=100)
     assert sessions == 1 + RECONNECTS

@@ -11,7 +11,7 @@ from vsync import daemon
 from vsync.ipc.remote.key_changes import add_key
 from vsync.runtime.storage.state_directory import StateDirectory
 
-pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root can check as another user")
+pytestmark = [pytest.mark.live, pytest.mark.skipif(os.geteuid() != 0, reason="only root can check as another user")]
 
 TEXT = """
 cluster.name = "test"

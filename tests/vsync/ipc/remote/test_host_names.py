@@ -52,14 +52,14 @@ def behind_firewall(tmp_path, files):
 
 
 @needs_namespaces
-@pytest.mark.long
+@pytest.mark.live
 @pytest.mark.parametrize("caller", CALLERS)
 def test_a_firewall_that_drops_ipv6_does_not_hold_a_connection_up(behind_firewall, caller):
     assert behind_firewall(f"print({CALLERS[caller]})") == "True"
 
 
 @needs_namespaces
-@pytest.mark.long
+@pytest.mark.live
 def test_a_silent_address_does_not_hide_a_refusal_and_two_silent_ones_time_out(behind_firewall):
     program = """
 for addresses, timeout in (([("::1", 1), ("127.0.0.1", 1)], 1000), ([("::1", 1), ("::1", 2)], 0.1)):

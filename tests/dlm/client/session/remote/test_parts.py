@@ -102,6 +102,7 @@ def test_without_a_key_nothing_connects(monkeypatch, key, text):
         dlm.connect("vsync://a.invalid")
 
 
+@pytest.mark.live
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root, to give a file to another group")
 def test_the_daemons_user_is_known_by_its_group_if_root_owns_the_secrets(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
