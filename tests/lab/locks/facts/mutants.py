@@ -34,7 +34,7 @@ MUTANTS = (
         (copies._have_all_changes, "if not any(", "if True or not any("), needs=episodes("shrink")),
     # rule 5
     Mutant("a copy of the facts proves that no lock needs a recovery", "FACT-RECOVERY",
-        (surviving_state.empty_view, "if had_table:", "if False:"), needs=episodes("abandon")),
+        (surviving_state.empty_view, "if had_table", "if False"), needs=episodes("abandon")),
     Mutant("stored facts count as a saved table", "GRANT-Q2",
         (KeepTime._wait_in, "if decision.with_table:", "if decision.sources:"), is_scripted=True),
     # rule 6

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from tests.lab.mutant import FIRST, Mutant, episodes
+from tests.lab.ring.states.plan import Plan
 from vsync.replicas.applier import Applier
 from vsync.replicas.own_calls import Outbox
 from vsync.services.states import log
@@ -11,6 +12,12 @@ from vsync.services.states.log import Log, OwnCopy
 from vsync.services.states.reads import Reads
 from vsync.store import copies
 from vsync.store.store import Store
+
+
+def _has_forgotten_writers(plan: Plan) -> bool:
+    keeps_few = "vsync.services.states.catalog.WRITERS_KEPT" in plan.budgets
+    return keeps_few and "pause" in plan.episodes
+
 
 #: A mutant counts only if it breaks the rule that it names, and not because it makes something hang or raise.
 MUTANTS = (
@@ -48,7 +55,7 @@ MUTANTS = (
     Mutant("states: the batch of a forgotten writer is stored again", "STATE-ONCE",
         (Catalog._write, "seen < state.forgotten", "False")),
     Mutant("states: a forgotten writer repeats a batch that a checkpoint has", "STATE-ONCE",
-        (Outbox.on_load, 'plan["forgotten"] > batch.seen', "False"), needs=episodes("crowd")),
+        (Outbox.on_load, 'plan["forgotten"] > batch.seen', "False"), needs=_has_forgotten_writers),
     Mutant("states: a refusal is final although an earlier attempt may count", "STATE-ONCE",
         (Outbox._refuse, "if batch.forms:", "if False:"), needs=episodes("overtake")),
     Mutant("states: a checkpoint frees the log of the previous one", "STATE-ERROR",
