@@ -45,7 +45,7 @@ def check_snapshots(hosts):
         for each in (older, newest):
             with pytest.raises(vsync.StateLost):
                 each.copy(timeout=LIMIT_S)
-        older.resume(LIMIT_S)
+        older.resume(timeout=LIMIT_S)
         assert older.copy(timeout=LIMIT_S) == ENTRIES
         until(lambda: newest.current, "the resumed state at the other member")
         assert newest.copy(timeout=LIMIT_S) == ENTRIES

@@ -86,7 +86,7 @@ OTHERS = {
         b"vsync replica 2",
         "nodes and members recognize the member of a state by it",
     ),
-    "vsync.types.views:REPLICA_DATA": (b"vsync replica 1", "nodes recognize a replica of 0.6.0 by it"),
+    "vsync.types.views:REPLICA_DATA": (b"vsync replica 1", "nodes refuse a replica that is too old by it"),
     "vsync.quorum.default_settings:FILE_DEFAULTS": (0xB03, TOKEN_KEY),
     "vsync.services.groups.messages:RESTARTS_ASIDE": (0x202, TOKEN_KEY),
     "vsync.wire.versions:RELEASE_ASIDE": (0xA03, TOKEN_KEY),

@@ -63,8 +63,8 @@ def test_a_directory_of_snapshots_continues_with_the_newest_file_of_each_state(h
     directory = hosts.folder / "snapshots/workers"
     with vsync.connect(hosts.url("p")) as client:
         with vsync.ReplicatedDict(client, "sample/größe", snapshot=directory) as shared:
-            shared.resume(LIMIT_S)
+            shared.resume(timeout=LIMIT_S)
             assert shared.copy(timeout=LIMIT_S) == {"last": 2}
         with vsync.ReplicatedDict(client, "sample/other", snapshot=directory) as shared:
-            shared.resume(LIMIT_S)
+            shared.resume(timeout=LIMIT_S)
             assert shared.copy(timeout=LIMIT_S) == {"other": True}
