@@ -39,11 +39,11 @@ def test_of_the_gate(): note("gate")
 FILES = {
     "vsync/__init__.py": '__version__ = "2.0.0.dev0"\nOLDEST = "1.0.0"\n',
     "configs/compose.yaml": "image: vsync:2.0.0.dev0\n",
-    "docs/used.md": "",
-    "docs/other.md": "",
+    "pages/used.md": "",
+    "pages/other.md": "",
     "tests/conftest.py": "from tests.tiers.kinds import *\n"
     "def pytest_addoption(parser): parser.addoption('--tier'); parser.addoption('--fork', action='store_true')\n",
-    "tests/rig.py": '"""See docs/other.md."""\nVALUE = ["docs/used.md", "-m tests.lab.program", "samples"]\n'
+    "tests/rig.py": '"""See pages/other.md."""\nVALUE = ["pages/used.md", "-m tests.lab.program", "samples"]\n'
     'NESTED = ["tests/nested", "tests/single/test_one.py::test_case", "area", "tests/"]\n',
     "tests/nested/test_inner.py": "",
     "tests/single/test_one.py": "",
@@ -71,7 +71,7 @@ def fingerprint(project):
 def test_only_the_product_the_rigs_and_the_file_count(project, name):
     before = fingerprint(project)
     (project / name).write_text(FILES[name] + "\n# more\n")
-    is_unrelated = name in ("docs/other.md", "tests/lab/unused.py", "tests/area/test_other.py")
+    is_unrelated = name in ("pages/other.md", "tests/lab/unused.py", "tests/area/test_other.py")
     assert (fingerprint(project) == before) == is_unrelated
 
 
