@@ -4,9 +4,11 @@ import pytest
 
 from dlm.node.locks.replies import Replies
 from dlm.protocol.modes import EX
+from dlm.table.constants import DEMOTE_AFTER
 from tests.dlm.keeping import LEASE_S, KeepStage
 from tests.dlm.raw_sessions import Raw
-from tests.mutation import fails_with, reverted
+from tests.lab.locks.semaphores.mutants import MUTANTS
+from tests.mutation import fails_with, named, reverted
 
 GATE = b"s/permits"
 NOT_REPEATED = reverted(Replies._void_permit, "self.repeat_permit(handle)", "self._send_or_defer(handle, effect)")
@@ -53,6 +55,29 @@ def test_a_try_is_granted_after_the_handover_of_a_private_name(name):
     make_private(stage, name)
     client = Raw(stage, 1)
     assert client.result(ask(client, noqueue=True))["permit"] == 0
+
+
+@fails_with(named(MUTANTS, "permits: a private name counts as free"))
+def test_a_permit_whose_private_name_is_locked_is_not_free():
+    stage = KeepStage()
+    make_private(stage, GATE + b"/0")
+    Raw(stage, 2).lock(1, GATE + b"/0")
+    client = Raw(stage, 1)
+    assert client.result(ask(client, noqueue=True)) == "again"
+
+
+@fails_with(named(MUTANTS, "permits: a taken one becomes private"))
+def test_a_taken_permit_stays_shared_so_that_its_release_serves_a_waiter():
+    stage = KeepStage()
+    holder, waiter = Raw(stage, 2), Raw(stage, 1)
+    assert holder.result(ask(holder))["permit"] == 0
+    waiting = ask(waiter)
+    for _ in range(2 * DEMOTE_AFTER):
+        holder.call("convert", h=1, mode=EX)
+    holder.call("unlock", h=1)
+    stage.cluster.advance(LEASE_S)
+    assert waiting in waiter.results
+    assert waiter.results[waiting]["permit"] == 0
 
 
 @fails_with(reverted(Replies._void_permit, "request.timed_out or handle.cancel_rid", "False"))

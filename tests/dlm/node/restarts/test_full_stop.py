@@ -146,6 +146,32 @@ def test_a_paused_node_grants_a_new_lock_only_when_the_quorum_is_back():
     assert stage.result(call).valid
 
 
+@fails_with(named(MUTANTS, "full stop: cached locks stay usable during a pause"))
+def test_a_paused_node_lets_no_program_use_a_cached_lock():
+    stage = KeepStage()
+    stalled, _ = stage.holder(remote=False, keep=None, node=1)
+    stalled.lag = FOREVER
+    program, replica = stage.program(3), stage.locks.lockers[3].replica
+
+    async def use_before_and_during_the_pause():
+        """A cached lock belongs to one task, which needs a fencing token for each further use."""
+        entry = None
+        while entry is None or not 0 < entry.uses < entry.given - 1:
+            held = await program.client.acquire("cached", cache=True)
+            entry = held._record.entry
+            await held.release()
+        stage.cluster[1].leave()
+        stage.cluster[2].leave()
+        while not replica.paused:
+            await program.process.sleep(1000)
+        return await program.client.acquire("cached", cache=True)
+
+    call = stage.begin(program, use_before_and_during_the_pause)
+    stage.until(lambda: replica.paused)
+    stage.cluster.advance(LEASE_S / 4)
+    assert not call.ended()
+
+
 def test_a_node_that_stops_without_a_quorum_stays_paused():
     """Otherwise it would send its remote clients to other nodes, although none can serve them."""
     stage = KeepStage()

@@ -150,7 +150,7 @@ OF_FULL_STOPS = (
         (Pause.clients_are_ready, "now - self._progress_at >= lease", "False")),
     Mutant("full stop: cached locks stay usable during a pause", "PAUSE",
         (FullStop._review_pause, 'self._cached.forbid_uses(b"")', "pass"),
-        (FullStop._take_back_cached, FIRST, "return"), needs=_script(has_cached_locks=True)),
+        (FullStop._take_back_cached, FIRST, "return"), is_scripted=True),
     Mutant("full stop: the only node with the table leaves a quorum of joiners", "RESTORE",
         (FullStop.lets_leave, "return bool(self._with_table -", "return True or bool(self._with_table -"),
         is_scripted=True),
