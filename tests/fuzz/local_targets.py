@@ -23,6 +23,7 @@ from vsync.core import flight_recorder
 from vsync.core.core import Push, Reply
 from vsync.core.saved_state import Stamp, content_of, file_pieces
 from vsync.errors import ConfigError, ProtocolError, RecordingError, SnapshotError, StateDirectoryError
+from vsync.formats.state_files import names_in_replicas
 from vsync.ipc import server
 from vsync.ipc.channel import Channel
 from vsync.ipc.framing import Decoder, encode
@@ -32,9 +33,6 @@ from vsync.ring.state_record import StateRecord
 from vsync.runtime.storage import state_directory
 from vsync.runtime.storage.record_file import SLOT
 from vsync.runtime.storage.state_directory import StateDirectory
-from vsync.services.groups.epochs import Epochs
-from vsync.services.groups.places import FILE_PLACES
-from vsync.services.groups.stored import Expected, Stored
 from vsync.testing.replay import Divergence, rerun
 from vsync.transport import cluster_key
 
@@ -241,13 +239,11 @@ class ReplicaRecords(Target):
 
     def prepare(self):
         record = "g", (12, 1, 5), (12, 1, 9), [2, 3], [2], ((12, 1, 5), b"claim", (12, 1, 7), [2])
-        stored = Stored([Expected("g", 0)], 12, records=[record])
-        self.seeds = [stored.encode(), stored._replace(files=[("g", FILE_PLACES[0])]).encode()]
+        first = 1, [("g", 0)], 12, (), [record]
+        self.seeds = [packb(first), packb((2, *first[1:], [("h", 1)]))]
 
     def take(self, data):
-        stored = Stored.decode(data)
-        places = [(group, (1, place)) for group, place in stored.files]
-        Epochs().restore(stored.knowledge, stored.records, places, stored.ring_seq is not None)
+        assert all(type(name) is str for name in names_in_replicas(data))
         return True
 
 

@@ -21,6 +21,7 @@ from tests.tiers.fingerprint import Fingerprints
 from tests.tiers.results import Results, file_of
 
 PYTEST = (sys.executable, "-m", "pytest", "--tier", "live", "-q")
+CASE = r"(?m)^\S+\.py::.*"  #: a line of ``--collect-only``
 
 
 def phases(cpus):
@@ -43,10 +44,9 @@ def collect(root, paths):
     """Return the live cases in these paths."""
     done = subprocess.run([*PYTEST, "--collect-only", *paths], cwd=root, capture_output=True, text=True)
     if done.returncode not in (0, 5):  # 5 means that there are none
-        sys.exit(
-            f"{done.stdout}{done.stderr}The tests cannot be collected. '.ci/run live' installs what they need."
-        )
-    return re.findall(r"(?m)^\S+\.py::.*", done.stdout)
+        errors = re.sub(CASE + "\n", "", done.stdout) + done.stderr
+        sys.exit(f"{errors}The tests cannot be collected. '.ci/run live' installs what they need.")
+    return re.findall(CASE, done.stdout)
 
 
 def run(root, files):
