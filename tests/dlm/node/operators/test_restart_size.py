@@ -133,9 +133,7 @@ def test_a_restart_of_all_nodes_counts_each_held_lock_of_the_cluster_once(bus, m
 
 
 def test_the_default_keep_time_is_enough_for_the_counters_of_one_user():
-    needed_us = restart_limits.start_us(2_000_000, 1) + SAVE_AND_LOAD * restart_limits.fetch_us(
-        0, 100_000, 1, False
-    )
+    needed_us = restart_limits.start_us(2_000_000, 1) + SAVE_AND_LOAD * restart_limits.fetch_us(0, 100_000, 1)
     assert needed_us <= Timing().keep
 
 

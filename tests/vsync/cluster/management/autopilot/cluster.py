@@ -3,7 +3,7 @@
 from dataclasses import replace
 
 from vsync.cluster.keystore.autopilot import Autopilot, Identity
-from vsync.cluster.keystore.contents import VERSION, KeyStore
+from vsync.cluster.keystore.contents import KeyStore
 from vsync.cluster.management.autopilot import duties, rules
 from vsync.cluster.management.own_node import Standing
 from vsync.quorum.node_changes import Change, Situation, changed
@@ -64,9 +64,7 @@ class Cluster:
 
     def enter(self, at, was=NO_NODE, host=b"host", name="new", **other):
         request = {"host": host, "was": was, "name": name, "addresses": (address(at),), "cluster": b"cluster"}
-        return self.apply(
-            rules.enter(self.standing, self.store, "c", {"reads": VERSION} | request | other, self.now / 1000)
-        )
+        return self.apply(rules.enter(self.standing, self.store, "c", request | other, self.now / 1000))
 
     def join(self, node, **other):
         """A new host becomes a member, with the next id."""

@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 
 from tests.vsync.cluster.management.autopilot.cluster import AFTER_MS, Cluster, address
-from vsync.cluster.keystore.contents import VERSION, Invited, KeyStore
+from vsync.cluster.keystore.contents import Invited, KeyStore
 from vsync.cluster.management.autopilot import duties, non_voters, rules
 from vsync.cluster.management.autopilot.duties import HANDOVER_MS
 from vsync.cluster.management.changes import Draft
@@ -68,7 +68,7 @@ def test_it_keeps_a_vote_that_an_operator_gives_it_just_after_it_has_joined_by_i
     cluster = Cluster(voters=3)
     store = replace(cluster.store, invitations=(Invited(b"4", expires=60, replaces=0, votes=0),))
     host = {"host": b"host", "number": b"4", "name": "n4", "addresses": (address(4),), "cluster": b"", "was": 0}
-    cluster.apply(admit(cluster.standing, store, "c", host | {"reads": VERSION}, 0))
+    cluster.apply(admit(cluster.standing, store, "c", host, 0))
     cluster.processes[4] = 1
     cluster.apply(Draft(cluster.store, Change("set", 4, votes=1)))
     cluster.settle()
