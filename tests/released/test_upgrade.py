@@ -267,7 +267,8 @@ class Users:
 
 def add_remote_user(hosts: Hosts) -> str:
     """Return the URL of a remote client, which owns a private lockspace that the local programs may open too."""
-    hosts("a", "clients", "add", "remote", "--user", str(os.getuid() or 4244))
+    user = (str(os.getuid()), "--operator") if os.getuid() else ("4244",)  # the user of a daemon is an operator
+    hosts("a", "clients", "add", "remote", "--user", *user)
     url = f"vsync://{','.join(map(hosts.address, NAMES))}?key={hosts.folder}/remote.key"
     hosts.together(NAMES)
     with closing(dlm.connect(url, patience=LIMIT_S)) as locks:
