@@ -38,13 +38,9 @@ def test_a_welcome_may_have_more_fields():
     assert welcomed(["welcome", 1, welcome], 0) == (welcome, None)
 
 
-BLOCKS = {"last generation of a barrier": b"\0bar1\0\0\0\2" + b"\xff" * 8, "text in a counter": b"\3twelve"}
-
-
-@pytest.mark.parametrize("case", BLOCKS.values(), ids=BLOCKS)
-def test_a_value_block_that_no_recipe_has_written_is_a_mismatch(tmp_path, case):
+def test_a_value_block_that_no_counter_has_written_is_a_mismatch(tmp_path):
     with pytest.raises(InvalidRequest) as refused:
-        ValueBlocks(tmp_path).take(case)
+        ValueBlocks(tmp_path).take(b"\2twelve")
     assert refused.value.code == "mismatch"
 
 

@@ -70,7 +70,6 @@ REQUESTS = [
     *(("dlm", verb, {}) for verb in ("space_ls", "failures", "fences", "stats")),
     ("group", "join_owned", {"group": "o", "data": b"d", "permissions": 0o600, "changes": True}),
     ("group", "ls", {"after": "g"}),
-    ("group", "reconnects", {"group": "g"}),
     ("group", "report", {"group": "g", "data": b"d"}),
     ("group", "replicas", {"after": ""}),
     ("node", "status", {"brief": True}),
