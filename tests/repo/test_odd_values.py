@@ -30,7 +30,7 @@ INTERNAL = {
     "tests.lab.locks.storm.client",  # started by a storm, with values that it has checked
 }
 #: Further arguments of ``main``.
-ENTRY = {"tests.lab.ring.tools.command": ("tests.sim ring", None), "tests.lab.locks.swarm.coverage": ("tests.sim",)}
+ENTRY = {"tests.lab.ring.tools.command": ("ring", None), "tests.lab.locks.swarm.coverage": ("coverage",)}
 WITH_ARGPARSE = sorted(
     ".".join(path.relative_to(ROOT).with_suffix("").parts)
     for package in ("vsync", "dlm", "tests/lab")

@@ -95,7 +95,7 @@ OF_KEPT_LOCKS = (
     Mutant("kept: a node does not help a stalled remote program", "HELD",
         (StalledHolders.granted, FIRST, "return"), needs=episodes("stall_after_grant")),
     Mutant("kept: a remote holder stays at a node that has no lease", "HELD",
-        (Pace.step, "return Step.SEARCH", "return Step.STAY")),
+        (Pace.step, "return Step.SEARCH", "return Step.STAY"), needs=episodes("strand_holder")),
     Mutant("hold limit: the handle counts from when the reply is read", "GRANT-Q2",
         (LockHandle._start_hold_limit, FIRST, "return"), is_scripted=True),
     Mutant("hold limit: a RESUME gives the node half of the rest", "HELD",

@@ -17,13 +17,14 @@ pytestmark = pytest.mark.long
 def run_with(seed: int, **limits: int) -> Outcome:
     plan = draw_plan(seed)
     changed = {f"{questions.__name__}.{name}": value for name, value in limits.items()}
-    return run_plan(replace(plan, budgets={**plan.budgets, **changed}))
+    locks, budgets = replace(plan.locks, own=0.8), {**plan.budgets, **changed}
+    return run_plan(replace(plan, locks=locks, acts=("look",), focus=("look",), budgets=budgets))
 
 
 @pytest.fixture(scope="module")
 def seed() -> int:
     """The first in which an operator lists a private name of another node, and so waits for a QUESTION."""
-    seeds = (seed for seed in range(1, 300) if "look" in draw_plan(seed).focus)
+    seeds = (seed for seed in range(1, 300) if not draw_plan(seed).ring.timing.keep)
     with patch.object(questions, "PATIENCE_US", 1 << 40):
         return next(seed for seed in seeds if "an operator waits" in run_with(seed, STALE_US=0).text)
 
