@@ -16,8 +16,8 @@ PAGE = ROOT / "docs/design/rules.md"
 REPORTS = {"Violation", "Problem", "_add", "add"}
 ID = re.compile(r"[A-Z]+(-[A-Z]+[0-9]+)?|[a-z]+")
 HANDED_ON = re.compile(r"(EVS|QUO|CHAIN)-[A-Z][0-9]+|(CPG|DICT|STATE|AUTO|FACT|BARRIER)-[A-Z]+[0-9]*")
-#: The checkers of the stores compose these ids, and list them in their module's docstring.
-COMPOSED = re.compile(r"\b(?:FACT|STATE)-[A-Z]+")
+#: The checkers of the stores and of barriers compose these ids, and list them in their docstrings.
+COMPOSED = re.compile(r"\b(?:FACT|STATE|BARRIER)-[A-Z]+")
 
 
 def printed(path: Path) -> Iterator[str]:

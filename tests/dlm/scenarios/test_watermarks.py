@@ -13,9 +13,10 @@ from dlm.table.copies.table_copy import Replica
 from dlm.table.lockspaces import Spaces
 from dlm.table.messages import Kind
 from tests.dlm.keeping import LEASE_S, KeepStage
+from tests.lab.locks.swarm.mutants import MUTANTS
 from tests.lab.mutant import FIRST
 from tests.manual.desk import Desk
-from tests.mutation import fails_with, reverted
+from tests.mutation import fails_with, named, reverted
 from vsync.quorum import manual, policy
 
 NOT_RAISED = reverted(lockspace_messages.on_set, "space.watermark = table.highest_token", "pass")
@@ -89,7 +90,7 @@ def grant_in_secret(monkeypatch, first_answer):
     return story
 
 
-@fails_with(reverted(Spaces.watermark, "not self.options(key).settles", "False"))
+@fails_with(named(MUTANTS, "late: a lockspace with delivery has a watermark"))
 def test_a_lockspace_that_answers_at_delivery_gives_no_proof(monkeypatch):
     assert "watermark" not in grant_in_secret(monkeypatch, "stable").resume(2)
 

@@ -8,8 +8,9 @@ from dlm.table.messages import Kind, decode
 from dlm.table.table import Table
 from tests.dlm.keeping import KEEP_S, LEASE_S
 from tests.dlm.raw_sessions import Raw, secret, stable_stage
+from tests.lab.locks.swarm.mutants import MUTANTS
 from tests.lab.mutant import FIRST
-from tests.mutation import fails_with, reverted
+from tests.mutation import fails_with, named, reverted
 
 KEEP_MS = round(KEEP_S * 1000)
 
@@ -54,9 +55,7 @@ def send_nothing_after_a_keep(stage, node):
     return sent
 
 
-@fails_with(
-    reverted(KeptLocks._reduce_to_ticket, "view = self._replica.store.view", "self.step_back(handle); view = None")
-)
+@fails_with(named(MUTANTS, "late: taking a keep time away is two steps"))
 def test_a_crash_right_after_a_restart_costs_no_lock_without_a_rival():
     stage = stable_stage()
     _, held = stage.holder(remote=False, keep=None)

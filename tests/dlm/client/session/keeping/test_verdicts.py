@@ -230,12 +230,12 @@ def test_the_node_counts_only_the_locks_that_a_stall_has_really_cost():
 # -- the end of a block
 
 
+@fails_with(named(MUTANTS, "late: the end of a block ignores the verdict"))
 @pytest.mark.parametrize(
     "lock",
     [lambda c: c.lock("r"), lambda c: c.all("r", "s"), lambda c: c.semaphore("r", 2)],
     ids=["lock", "all", "permit"],
 )
-@fails_with(named(MUTANTS, "late: the end of a block ignores the verdict"))
 @pytest.mark.parametrize("fault", FAULTS)
 def test_the_end_of_a_block_waits_for_the_verdict(fault, lock):
     block = InBlock(lock=lock)

@@ -31,6 +31,8 @@ from tests.dlm.client.session.keeping.holders import (  # noqa: F401
 )
 from tests.dlm.keeping import LEASE_S, KeepStage
 from tests.lab.locks.programs.beliefs import would_be_valid
+from tests.lab.locks.swarm.mutants import MUTANTS
+from tests.mutation import fails_with, named
 
 # -- the end of a block
 
@@ -466,7 +468,17 @@ def test_the_acquirer_can_start_over_with_another_client(has_returned):
     assert not holder.held.valid
 
 
-@pytest.mark.parametrize("who", ["another task", "a probe", "a block", "another cluster", "a forked child"])
+@fails_with(named(MUTANTS, "look: any task gives a lock up through another client"))
+def test_a_request_of_another_task_through_another_client_gives_no_lock_up():
+    holder = Holder()
+    holder.go_through(crash)
+    client = holder.second_client()
+    holder.other(lambda: client.acquire("connects"))
+    holder.other(lambda: client.acquire("r", timeout=0))
+    assert holder.held.valid
+
+
+@pytest.mark.parametrize("who", ["a probe", "a block", "another cluster", "a forked child"])
 def test_no_other_request_through_another_client_gives_a_lock_up(who, monkeypatch):
     holder = Holder(in_block=who == "a block")
     holder.go_through(crash)
@@ -477,8 +489,7 @@ def test_no_other_request_through_another_client_gives_a_lock_up(who, monkeypatc
             session.channel.welcome["lineage"] = str(lineage)
     if who == "a forked child":
         monkeypatch.setattr(holder.client._connection.keeper.verdicts, "_pid", 0)
-    task = holder.other if who == "another task" else holder.acquirer
-    task(lambda: client.acquire("r", "NL" if who == "a probe" else "EX", timeout=0))
+    holder.acquirer(lambda: client.acquire("r", "NL" if who == "a probe" else "EX", timeout=0))
     assert holder.held.valid
 
 
