@@ -20,7 +20,7 @@ from tests.mutation import fails_with, named, reverted
 from vsync.quorum import manual, policy
 
 NOT_RAISED = reverted(lockspace_messages.on_set, "space.watermark = table.highest_token", "pass")
-COPIED_AS_ZERO = reverted(Spaces.encode, "space.watermark", "0")
+COPIED_AS_ZERO = named(MUTANTS, "late: a copy of the table has the watermark 0")
 MISSING_IS_ZERO = reverted(snapshot._put_head, "table.highest_token", "0")
 NOT_RAISED_BY_VIEWS = reverted(surviving_state._follows_all_primary_views, FIRST, "return True")
 

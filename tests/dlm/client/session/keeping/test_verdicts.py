@@ -127,7 +127,10 @@ def test_a_check_that_overlaps_a_stale_late_reply_does_not_find_the_lock_valid(m
 # -- locks with only a ticket
 
 
-@fails_with(reverted(Kept.check, "keep_us else None", "keep_us else noted"))
+@fails_with(
+    reverted(Kept.check, "keep_us else None", "keep_us else noted"),
+    named(MUTANTS, "late: a lock with only a ticket is valid between two sessions"),
+)
 def test_a_lock_with_only_a_ticket_is_invalid_as_soon_as_its_session_ends():
     stage, _, held = holding()
     assert stage.kept()
