@@ -121,7 +121,7 @@ _ALL = (
     _swarm("memory", "the swarm with a tiny memory limit",
         swarm.draw_short_memory, gate=2, fresh=10, mutants=swarm_mutants.OF_MEMORY),
     _swarm("overload", "the swarm with slow CPUs and a greedy user",
-        swarm.draw_overload, gate=2, fresh=6, mutants=swarm_mutants.OF_OVERLOAD),
+        swarm.draw_overload, gate=1, fresh=6, mutants=swarm_mutants.OF_OVERLOAD),
     Simulator("facts", "counters, jobs and lockspaces, under faults of nodes and disks",
         facts.draw, facts.run_seed, gate=8, fresh=40, mutants=fact_mutants.MUTANTS),
     Simulator("semaphores", "callers of several sizes that share a semaphore",

@@ -19,7 +19,8 @@ from dlm.table.grants.lock import NOBODY, UNITS, Keeping, Lock, State
 from tests.dlm.keeping import KEEP_S, LEASE_S
 from tests.dlm.parking import dismiss, overdue, overdue_lock, parked_lock, until_overdue
 from tests.dlm.raw_sessions import Raw, secret, stable_stage
-from tests.mutation import fails_with, reverted
+from tests.lab.locks.swarm.mutants import MUTANTS
+from tests.mutation import fails_with, named, reverted
 
 SOON_S = LEASE_S / 8  #: a few rotations of the token
 NO_WAY = reverted(Replica.send, "self.before_request(asked)", "pass")
@@ -264,7 +265,7 @@ def test_a_reader_yields_only_to_a_conflicting_request_and_other_locks_to_any(he
     assert (Raw(stage, 2).resume() != "unknown") == stays
 
 
-@fails_with(NO_WAY)
+@fails_with(NO_WAY, named(MUTANTS, "late: an overdue writer or NL lock yields only to conflicting requests"))
 def test_nobody_reads_the_value_block_of_an_overdue_writer_as_valid():
     stage = stable_stage()
     reader = Raw(stage, 3)

@@ -141,6 +141,7 @@ def test_a_lock_with_only_a_ticket_is_invalid_as_soon_as_its_session_ends():
     assert not held.valid
 
 
+@fails_with(named(MUTANTS, "late: a lock with only a ticket is overdue only after a lease"))
 def test_a_silent_hosts_lock_passes_on_as_quickly_with_a_ticket_as_without():
     def wait_of_rival(keep):
         stage, _, held = holding(keep)
