@@ -18,7 +18,6 @@ from vsync.ring.membership import admission, commit, gather, interrupted, recove
 from vsync.ring.ordering import delivery, forwarding, token_visit
 from vsync.ring.ordering.window import RingWindow
 from vsync.services.nodes import NodesService
-from vsync.types.views import QuorumConfig
 
 
 class RingMutant(Mutant):
@@ -57,7 +56,6 @@ ATTEMPTS = Options(
     nodes=3, timing=scaled(0.2), crash=2, partition=2, nested=8, fault_interval=40_000, fast_restart=1.0,
     links=LinkOptions(loss=0.1, cut_in_flight=True),
 )  # fmt: skip
-LAST_MAN = replace(ATTEMPTS, nodes=5, quorum=QuorumConfig("last_man_standing"))
 #: The set of nodes changes all the time, too.
 NODES_CHANGE = Options(
     nodes=4, timing=scaled(0.2), chaos=3_000_000, crash=2, partition=3, nested=4, fault_interval=50_000,
@@ -169,14 +167,14 @@ MUTANTS = (
     entries = {node: replace(entry, **mark) for node, entry in c.entries.items()}
     view = replace(as_view(c), quorum=as_view(replace(c, entries=entries)).quorum)""")),
     RingMutant("an attempt is not stored", "CHAIN-K7",
-        (interrupted._newest, FIRST, "return views"), stress=ATTEMPTS),
+        (interrupted._newest, FIRST, "return views"), is_scripted=True),
     RingMutant("what was reached is not claimed", "CHAIN-K7",
         (interrupted.recovered_views, FIRST, "return ()"), stress=ATTEMPTS),
     RingMutant("who missed an attempt does not make it void", "CHAIN-K7",
         (interrupted.resolve, "for ring in entry.not_recovered", "for ring in ()"), stress=ATTEMPTS),
     RingMutant("the members of a view in doubt are the only electorate", "CHAIN-K7",
         (policy._required_majorities, "for base in voter_sets", "for base in voter_sets[:1]"),
-        stress=LAST_MAN),
+        is_scripted=True),
     RingMutant("a node without a mark votes", "CHAIN-K8",
         (policy.eligible, "[entry for entry in every if entry.cluster_id in chains]", "every and list(entries)")),
     RingMutant("a node of another lineage is taken in", "CHAIN-C7",

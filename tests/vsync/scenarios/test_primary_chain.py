@@ -12,9 +12,10 @@ from typing import Any
 
 import pytest
 
+from tests.lab.ring.mutants import MUTANTS
 from tests.lab.ring.simulator.cluster import SimCluster
 from tests.lab.ring.simulator.options import LinkOptions, quiet, scaled
-from tests.mutation import fails_with, reverted
+from tests.mutation import fails_with, named, reverted
 from vsync.quorum.policy import MemberFlags, newest_primary
 from vsync.ring.membership import interrupted
 from vsync.ring.state_record import PendingView, StateRecord
@@ -314,6 +315,7 @@ class TestCrash:
         assert chain.together(*sorted((other, 3)), primary=True).entries[other].last_primary == attempt
         chain.end()
 
+    @fails_with(named(MUTANTS, "an attempt is not stored"))
     def test_and_again_in_the_next_attempt(self) -> None:
         """Found here: the next attempt, which 3 knows to be void, had taken the place of the first on the disk."""
         chain, _, other, attempt = self.broken()
@@ -613,6 +615,7 @@ class TestC8:
         chain.together(1, 4, primary=True)
         chain.end()
 
+    @fails_with(named(MUTANTS, "the members of a view in doubt are the only electorate"))
     def test_last_man_standing_when_the_newest_view_is_in_doubt(self) -> None:
         """Found here: 1, 3 and 4 reach a view of all that 5 missed. Apart from 5 they count by it, 3 of 5; 2 and 5,
         who know better, by the one before, 2 of 3. So those in doubt need both.
