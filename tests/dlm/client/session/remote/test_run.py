@@ -77,7 +77,7 @@ def test_a_revocation_is_not_confirmed_while_the_command_runs(site):
     site.stack.enter_context(heir.lock("warm", timeout=30))
     revoked = heir._latest_session.clock_us()
     revoke_key(site.key_list, "job")
-    with heir.lock("revoked", timeout=30):
+    with heir.lock("revoked", timeout=90):  # a remote lock is kept, for 30 s with calm timers
         assert heir._latest_session.clock_us() - revoked > 0.3 * timers().lease  # load only makes it longer
     run.stdin.close()
     assert run.wait(30) == 76
