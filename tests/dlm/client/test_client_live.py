@@ -229,7 +229,7 @@ def test_run_ends_its_command_when_the_node_dies(cluster: LiveCluster) -> None:
         assert run.stdout is not None
         assert int(run.stdout.readline()) > 1 << 32
         cluster.kill("c", signal.SIGKILL)
-        _, err = run.communicate(timeout=LONG_S)
+        _, err = run.communicate(timeout=LONG_S + timers().keep / 1e6)  # it waits that long for a restart
         assert run.returncode == 76
         assert "daemon_gone" in err
 
