@@ -1,6 +1,8 @@
 """``advance`` skips the rotations of an idle ring. Everything else must happen as if it had simulated them."""
 
+import cProfile
 import os
+import pstats
 import subprocess
 import sys
 import time
@@ -28,7 +30,7 @@ def view(cluster):
 @pytest.mark.parametrize(
     ("nodes", "fault"), [(1, None), (3, None), (5, None), (3, "kill"), (3, "pause"), (3, "partition")]
 )
-def test_an_hour_takes_under_a_second_and_disturbs_nothing(nodes, fault):
+def test_an_hour_takes_little_work_and_disturbs_nothing(nodes, fault):
     with MemoryCluster(nodes) as cluster, ThreadPoolExecutor(1) as thread:
         if fault:
             getattr(cluster, fault)("c")
@@ -37,15 +39,15 @@ def test_an_hour_takes_under_a_second_and_disturbs_nothing(nodes, fault):
         held = cluster.connect().acquire("x", on_lost=lambda *loss: losses.append(loss))
         waiter = thread.submit(cluster.connect().acquire, "x")
         cluster.wait_for_waiters("x")
-        before, began, cpu = view(cluster), cluster.now, time.thread_time()
-        cluster.advance(HOUR)
-        cpu = time.thread_time() - cpu
+        before, began = view(cluster), cluster.now
+        with cProfile.Profile() as profile:
+            cluster.advance(HOUR)
         outcome = held.valid, losses, waiter.done(), view(cluster)
         held.release()
         assert waiter.result(30).valid
         assert outcome == (True, [], False, before)
         assert cluster.now - began >= HOUR
-        assert cpu < 1
+        assert pstats.Stats(profile).total_calls < 1_000_000  # about a second
 
 
 def test_a_timeout_expires_at_its_own_time(cluster):
