@@ -248,6 +248,7 @@ def test_a_small_user_is_refused_only_from_the_last_threshold_on(session):
 
 
 @pytest.mark.parametrize("replicated", [False, True])
+@pytest.mark.long
 def test_blocks_may_grow_again_after_releases_although_the_memory_is_not_returned(replicated):
     bus = Writers()
     for number in range(1, 200) if replicated else ():

@@ -40,6 +40,7 @@ def often(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(constants, "MARK_EVERY", 5)
 
 
+@pytest.mark.long
 def test_no_false_alarm() -> None:
     """Seeds with chaos, for as long as there is time: nobody is found to have diverged."""
     began, seed, compared = time.monotonic(), 1, 0

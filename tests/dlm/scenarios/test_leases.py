@@ -15,6 +15,7 @@ from tests.dlm.stage import Stage
 from tests.lab.locks.workload import LockPlugin
 from tests.lab.ring.simulator.options import Options, draw, scaled
 from tests.lab.ring.simulator.run import run
+from tests.tiers.searches import first_in_gate
 from vsync.quorum import counted_node_list
 from vsync.testing.evs_views import Violation
 
@@ -94,7 +95,7 @@ def unequal(seed: int) -> Options:
     return replace(options, leases=tuple(leases), upgrade=0)
 
 
-@pytest.mark.parametrize("seed", range(1, 7))
+@pytest.mark.parametrize("seed", first_in_gate(2, range(1, 7)))
 def test_random_faults(seed: int) -> None:
     assert run(unequal(seed), [LockPlugin(seed)]).violation is None
 

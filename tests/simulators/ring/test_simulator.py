@@ -24,6 +24,7 @@ ROOT = Path(__file__).parents[3]
 
 
 class TestReplay:
+    @pytest.mark.long
     def test_a_seed_replays_exactly(self) -> None:
         assert run(draw(11, 5)).trace.hash == run(draw(11, 5)).trace.hash
         assert run(draw(11, 5)).trace.hash != run(draw(12, 5)).trace.hash

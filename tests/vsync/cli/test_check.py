@@ -50,6 +50,7 @@ def test_a_dead_daemon_is_critical(check):
     assert check()[0] == 2
 
 
+@pytest.mark.live
 def test_a_daemon_that_this_user_may_not_ask_is_unknown(check, tmp_path):
     check()  # imports all that it needs
     tmp_path.chmod(0o700)

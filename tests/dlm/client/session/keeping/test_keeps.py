@@ -120,6 +120,7 @@ def test_so_does_keep_false():
     assert not stage.kept()
 
 
+@pytest.mark.long
 def test_the_keeper_does_a_bounded_amount_of_work_for_each_lock(monkeypatch):
     stage, advanced, advance = KeepStage(), [], Keeper._advance
     monkeypatch.setattr(Keeper, "_advance", lambda *args: advanced.append(advance(*args)))
