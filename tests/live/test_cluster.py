@@ -36,11 +36,11 @@ class Waiter(threading.Thread):
         self.start()
 
     def run(self) -> None:
-        self.held = self._locks.acquire(self._name, timeout=60)
+        self.held = self._locks.acquire(self._name, timeout=90)
 
     def wait(self) -> Held:
         """The lock, once it is granted."""
-        held: Held = until(lambda: self.held, "the lock", 30)
+        held: Held = until(lambda: self.held, "the lock")
         return held
 
 

@@ -96,7 +96,7 @@ def campaigns(election: Election) -> Later:
 
 
 class Changes:
-    """What an observer was told."""
+    """What an observer was told. Close its client, or its thread goes on dialling during later tests."""
 
     def __init__(self, election: Election) -> None:
         self.seen: list[Leader | None] = []
@@ -114,7 +114,7 @@ class Changes:
 
 @pytest.mark.smoke
 def test_a_killed_leader_is_followed(unharmed: LiveCluster) -> None:
-    with dlm.connect(unharmed["b"].url) as there, dlm.connect(unharmed["c"].url) as watching:
+    with dlm.connect(unharmed["b"].url) as there, contextlib.closing(dlm.connect(unharmed["c"].url)) as watching:
         with program(LEADER, unharmed["a"], "jobs") as (leader, fence):
             old = fence()
             changes = Changes(watching.election("jobs"))
@@ -133,7 +133,7 @@ def test_a_killed_leader_is_followed(unharmed: LiveCluster) -> None:
 
 def test_a_killed_leaders_node_is_followed(cluster: LiveCluster) -> None:
     """… by a term of the next ring; the old leader knows that it leads no more."""
-    with dlm.connect(cluster["a"].url) as here, dlm.connect(cluster["b"].url) as there:
+    with dlm.connect(cluster["a"].url) as here, contextlib.closing(dlm.connect(cluster["b"].url)) as there:
         old = here.election("jobs", "old").campaign(LONG_S)
         changes = Changes(there.election("jobs"))
         candidate = campaigns(there.election("jobs", "new"))
