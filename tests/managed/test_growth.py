@@ -8,7 +8,7 @@ import dlm
 from tests.managed.seeded import SeededHosts
 from tests.waiting import until
 
-pytestmark = [pytest.mark.live, pytest.mark.long]
+pytestmark = pytest.mark.alone  # alongside other clusters, so many daemons starve even with calm timers
 
 OPTIONS = ("--voters", "3", "--timers", "calm")  # twelve daemons share a few cores
 FOUNDERS, JOINERS = "abc", "defghijkl"

@@ -2,6 +2,7 @@
 
 import os
 import shutil
+import signal
 import subprocess
 import sys
 import tempfile
@@ -142,7 +143,12 @@ def test_a_silent_name_server_does_not_block_vsync_start(stopped):
 
 def copy(original, clone):
     """Return the configuration file of the clone."""
-    shutil.copytree(original.node, clone.node, ignore=shutil.ignore_patterns("vsyncd.sock*"))
+    original.process.send_signal(signal.SIGSTOP)  # like the snapshot of a disk, the copy must be of one moment
+    try:
+        os.waitid(os.P_PID, original.process.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
+        shutil.copytree(original.node, clone.node, ignore=shutil.ignore_patterns("vsyncd.sock*"))
+    finally:
+        original.process.send_signal(signal.SIGCONT)
     config = clone.node / "vsyncd.toml"
     text = config.read_text().replace(str(original.node), str(clone.node))
     config.write_text(text.replace(original.address.replace("a.test", "0.0.0.0"), f"0.0.0.0:{free_ports(1)[0]}"))
