@@ -108,6 +108,7 @@ def test_a_service_starts_and_stops_with_a_waiting_candidate_and_request(program
 @pytest.mark.parametrize(
     "wait", ["await locks.acquire('x')", "blocking.acquire('x')", "await locks.election('e').campaign()"]
 )
+@pytest.mark.live
 def test_a_lifespan_that_waits_for_a_holder_obeys(programs, dlm_daemons, monkeypatch, stop, wait):
     needs("fastapi", "uvicorn")
     monkeypatch.setenv("VSYNC_URL", dlm_daemons.url())
