@@ -24,7 +24,7 @@ RELEASED_PAGES = "README", "libdlm", "recipes", "rules-for-locking", "sessions",
 #: never passed.
 NEVER_PASSED = {
     ("released_libdlm_0.py", 6),
-    ("released_recipes_2.py", 7),
+    ("released_recipes_1.py", 7),
     ("released_rules_for_locking_1.py", 5),
     ("released_rules_for_locking_1.py", 6),
 }

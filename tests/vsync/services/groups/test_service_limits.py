@@ -49,6 +49,6 @@ def test_memberships_of_a_node_fit_into_one_message() -> None:
     assert refused is not None
     assert refused["code"] == "too_many"
     cores.run(100_000)
-    cores[1].groups.clients.send_list("1.1", "x" * 10_000, [])  # what a merge would send: it fits
+    cores[1].groups.clients.send_list("1.1", "x" * 10_000)  # what a merge would send: it fits
     cores.run(1_000_000)
     assert len(cores[2].groups.status()) > 5000
