@@ -55,3 +55,9 @@ def test_seeds_with_the_fields_of_another_version_are_refused(tmp_path, version,
     sealed.write(tmp_path / "seeds", b"vsync-seeds-%d\n" % version, (*SEEDS, *more))
     with pytest.raises(StateDirectoryError, match="repeat vsync up"):
         Wishes.read(tmp_path)
+
+
+@pytest.mark.parametrize("files", [7, [7], [[7]], [[]]])
+def test_a_file_replicas_with_a_malformed_list_of_snapshot_files_is_corrupt(files):
+    with pytest.raises(ValueError):
+        names_in_replicas(msgpack.packb((2, [], None, (), [], files)))
