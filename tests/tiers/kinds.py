@@ -15,7 +15,7 @@ QUICK = tuple(
     for place in (
         "live/test_main_job.py",
         *("vsync/core/", "vsync/quorum/", "vsync/ring/", "vsync/services/", "vsync/store/", "vsync/types/"),
-        *("vsync/test_wire.py", "dlm/node/", "dlm/table/", "dlm/types/"),
+        *("vsync/test_wire.py", "dlm/table/", "dlm/types/"),
     )
 )
 
