@@ -69,6 +69,7 @@ def expected(fault):
     "kind",
     [MemoryCluster, pytest.param(DaemonCluster, marks=[pytest.mark.long, pytest.mark.live, pytest.mark.timing])],
 )
+@pytest.mark.long(except_every=3)
 def test_both_kinds_of_cluster_have_the_same_outcomes(kind, fault):
     with kind(config="[timing]\nkeep_ms = 30000") as cluster:
         assert outcomes(cluster, fault) == expected(fault)
@@ -152,6 +153,7 @@ def test_the_lock_of_another_process_is_resumed(cluster):
 
 
 @pytest.mark.parametrize("fault", ["kill", "pause", "partition", "no quorum"])
+@pytest.mark.long(except_every=3)
 def test_a_forgotten_handle_is_released_by_the_clock_of_the_cluster(cluster, fault, caplog):
     forgotten, watched = (cluster.connect("a").acquire(name) for name in ("forgotten", "watched"))
     cluster.advance(TICKET_S)

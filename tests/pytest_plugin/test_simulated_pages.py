@@ -35,6 +35,7 @@ def cluster():
         ("partition", 4, "lease"),
     ],
 )
+@pytest.mark.long(except_every=3)
 def test_a_kept_lock_expires_before_the_next_grant(cluster, fault, keep, reason):
     told, keep_s = [], 4 if keep == 4 else KEEP_S
     old = cluster.connect("a").acquire("job", keep=keep, on_lost=lambda _, why: told.append(why))
@@ -54,6 +55,7 @@ def test_a_kept_lock_expires_before_the_next_grant(cluster, fault, keep, reason)
 
 
 @pytest.mark.parametrize("fault", ["stop", "kill", "partition", "pause"])
+@pytest.mark.long(except_every=3)
 def test_the_task_of_an_expired_kept_lock_is_cancelled(cluster, fault):
     async def work():
         async with cluster.async_client() as locks, locks.lock("job", keep=True, cancel_on_lost=True) as held:
@@ -91,6 +93,7 @@ def test_a_hold_limit_expires_before_the_next_grant(cluster):
 
 
 @pytest.mark.parametrize("fault", ["stop", "kill", "partition", "pause", "restart"])
+@pytest.mark.long(except_every=3)
 def test_a_hold_limit_expires_whatever_happens_to_the_node(cluster, fault):
     old = cluster.connect("a").acquire("job", keep=True, max_hold=6)
     cluster.advance(2)

@@ -20,6 +20,7 @@ def test_the_list_names_every_simulator(capsys):
 
 
 @pytest.mark.parametrize("name", ["swarm", "facts", "groups", "states", "autopilot"])
+@pytest.mark.long
 def test_a_seed_repeats_its_trace(name, capsys):
     lines = []
     SIMULATORS[name].run(3, lines.append)

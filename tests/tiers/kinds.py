@@ -29,13 +29,21 @@ def is_live(item):
     return is_about_timing(item) or any(item.get_closest_marker(name) for name in ("live", "smoke"))
 
 
+def is_long(item):
+    """``long(except_every=3)`` leaves every third case of a matrix or a search in the gate, from the first on."""
+    mark = item.get_closest_marker("long")
+    if mark is None or not mark.kwargs:
+        return mark is not None
+    return max(item.callspec.indices.values()) % mark.kwargs["except_every"] != 0
+
+
 def tier_of(item):
     if item.get_closest_marker("smoke"):
         if is_about_timing(item):
             raise pytest.UsageError(f"{item.nodeid} cannot be in the gate, because it is about timing")
     elif is_live(item):
         return "live"
-    elif item.get_closest_marker("long"):
+    elif is_long(item):
         return "simulators"
     return "gate"
 

@@ -27,6 +27,14 @@ def test_alone(): ...
 @mark.smoke
 def test_smoke(): ...
 """
+MATRIX = """
+from pytest import mark
+
+@mark.long(except_every=3)
+@mark.parametrize("number", range(2))
+@mark.parametrize("letter", "abc")
+def test_it(letter, number): ...
+"""
 DAEMONS = """
 import subprocess, sys, pytest
 from vsync.testing.local_cluster import LocalCluster
@@ -63,11 +71,19 @@ def test_fixture(shared): ...
         (["tests"], "plain long live long_live timing alone smoke"),
     ],
 )
+@pytest.mark.long(except_every=5)
 def test_each_test_is_in_one_tier(tmp_path, words, names):
     (tmp_path / "pytest.ini").write_text("[pytest]\ntestpaths = tests\n")
     (tmp_path / "tests").mkdir()
     (tmp_path / "tests/test_it.py").write_text(KINDS)
     assert [case.partition("::test_")[2] for case in selected(*words, cwd=tmp_path)] == names.split()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("tier", "cases"), [("gate", "a-0 b-1"), ("simulators", "a-1 b-0 c-0 c-1")])
+def test_the_gate_and_the_simulators_divide_a_long_matrix(tmp_path, tier, cases):
+    (tmp_path / "test_it.py").write_text(MATRIX)
+    assert selected("--tier", tier, cwd=tmp_path) == [f"test_it.py::test_it[{case}]" for case in cases.split()]
 
 
 def test_a_test_of_timing_cannot_be_in_the_gate(tmp_path):

@@ -32,12 +32,14 @@ def test_marked(): test_default()
 @pytest.mark.parametrize(
     ("variables", "cases"), [({}, "03"), ({"TEST_SEED": "5"}, "25"), ({"THOROUGH": "1"}, "012345")]
 )
+@pytest.mark.long
 def test_the_seed_draws_the_sample_of_a_matrix(tmp_path, variables, cases):
     (tmp_path / "test_it.py").write_text(MATRIX)
     assert selected(cwd=tmp_path, **variables) == [f"test_it.py::test_it[{case}]" for case in cases]
 
 
 @pytest.mark.parametrize(("thorough", "hours"), [("", [1, 2]), ("1", [10, 20])])
+@pytest.mark.long
 def test_longer_searches_get_longer_timeouts(tmp_path, thorough, hours):
     (tmp_path / "test_it.py").write_text(LIMITS)
     output = run_pytest("-s", "-o", "timeout=3600", cwd=tmp_path, THOROUGH=thorough).stdout
@@ -45,6 +47,7 @@ def test_longer_searches_get_longer_timeouts(tmp_path, thorough, hours):
 
 
 @pytest.mark.parametrize("kind", SKIPS)
+@pytest.mark.long(except_every=3)
 def test_an_unexpected_skip_fails_in_ci_only(tmp_path, kind):
     (tmp_path / "test_it.py").write_text(f"import pytest\n{SKIPS[kind]}\n")
     (tmp_path / "test_other.py").write_text("def test_other(): ...\n")

@@ -224,6 +224,7 @@ def test_a_conversion_that_would_enlarge_a_block_changes_nothing():
 
 @pytest.mark.parametrize("verb", ["unlock", "unlock_all"])
 @pytest.mark.parametrize(("percent", "size"), [(80, 500), (80, 200), (69, 1024)])
+@pytest.mark.long(except_every=3)
 def test_a_block_may_keep_its_size_and_may_grow_below_the_threshold(verb, percent, size):
     bus = Writers(percent)
     assert bus.write(verb, size) == {}

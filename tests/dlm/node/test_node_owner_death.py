@@ -142,6 +142,7 @@ def judge(bus: Bus, verb: str, rid: int, how: str) -> None:
 @pytest.mark.parametrize("step", STEPS)
 @pytest.mark.parametrize("verb", VERBS)
 @pytest.mark.parametrize("owner", ["A", "B"])
+@pytest.mark.long(except_every=7)
 def test_the_owner_goes_away(owner: str, verb: str, step: str, how: str) -> None:
     bus = Bus()
     h = prepare(bus, verb, owner)
@@ -166,6 +167,7 @@ def test_the_owner_goes_away(owner: str, verb: str, step: str, how: str) -> None
 @pytest.mark.parametrize("verb", ["write", "unlock"])
 @pytest.mark.parametrize("how", ENDS)
 @pytest.mark.parametrize("step", STEPS)
+@pytest.mark.long(except_every=3)
 def test_what_was_written_is_read_or_known_to_be_lost(verb: str, step: str, how: str) -> None:
     """A writes the value block with its release; C keeps it, and reads it in the end."""
     bus = Bus()

@@ -101,6 +101,7 @@ def _said(flags: int) -> str:
 
 @pytest.mark.parametrize("where", SPREAD)
 @pytest.mark.parametrize("name", GOLDEN)
+@pytest.mark.long(except_every=3)
 def test_golden(name: str, where: str) -> None:
     stage = Stage(SPREAD[where])
     for number, (step, effects) in enumerate(steps(GOLDEN[name])):

@@ -13,10 +13,10 @@ import pytest
 
 from tests.dlm.bus import Bus
 from tests.dlm.random_steps import finish, step, unanswered
-from tests.tiers.searches import first_in_gate
 
 
-@pytest.mark.parametrize("seed", first_in_gate(6, range(24)))
+@pytest.mark.parametrize("seed", range(24))
+@pytest.mark.long(except_every=4)
 @pytest.mark.parametrize("nodes", [3, 5])
 def test_random(nodes: int, seed: int) -> None:
     rng = random.Random(seed * 10 + nodes)

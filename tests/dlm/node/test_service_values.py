@@ -73,6 +73,7 @@ def scene(request: pytest.FixtureRequest) -> Scene:
 
 @pytest.mark.parametrize("flags", ["", "valblk", "ivvalblk", "valblk ivvalblk"])
 @pytest.mark.parametrize(("old", "new", "way"), CELLS, ids=lambda x: NAMES[x] if isinstance(x, int) else x)
+@pytest.mark.long(except_every=5)
 def test_every_conversion_with_every_flag(scene: Scene, old: int, new: int, way: str, flags: str) -> None:
     """36 cells: what is read, what is written, what is said, what others find."""
     _, h = scene.lock(scene.mine, old)

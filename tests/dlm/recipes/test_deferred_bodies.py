@@ -282,6 +282,7 @@ def calls_a_coroutine(*_):
     COROUTINES | {"inner": in_own_coroutine(coroutine), "by name": calls_a_coroutine, "thread": in_thread(plain)}
 )
 @in_loop
+@pytest.mark.long(except_every=3)
 async def test_an_async_client_protects_any_wrapper_that_returns_an_awaitable(cluster, locks, function):
     async with cluster.async_client() as client:
         for hidden in [function, *(hide(function) for hide in HIDERS)]:
@@ -302,6 +303,7 @@ async def test_an_async_client_refuses_a_function_without_an_awaitable(cluster, 
 
 
 @each_of(FINISHED)
+@pytest.mark.long(except_every=3)
 def test_a_body_that_finishes_under_the_lock_is_accepted(locks, function, caplog):
     for hide in HIDERS:
         locks.synchronized("x")(hide(function))()

@@ -79,6 +79,7 @@ def test_a_loss_also_sets_ending(cluster, kind):
 @both
 @pytest.mark.parametrize("fault", ["partition", "kill", "pause"])
 @pytest.mark.parametrize("queued", [False, True])
+@pytest.mark.long(except_every=3)
 def test_a_waiting_candidate_stops_without_quorum_or_daemon(cluster, kind, fault, queued):
     leader = cluster.connect("b").election("e")
     term = leader.campaign(LONG_S)

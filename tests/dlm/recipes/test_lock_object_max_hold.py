@@ -110,6 +110,7 @@ def test_a_synchronized_call_that_outlasts_its_limit_loses_the_lock(cluster, loc
 
 @pytest.mark.parametrize("at_most_once", [False, True])
 @pytest.mark.parametrize("is_freed", [False, True])
+@pytest.mark.long(except_every=3)
 def test_a_job_that_outlasts_its_limit_is_not_recorded(cluster, locks, rival, name, at_most_once, is_freed):
     def job(held):
         if is_freed:

@@ -212,6 +212,7 @@ def test_the_clock_error_shows_the_value_block_on_one_line(locks):
         (HOUR - 1, HOUR - 10, False),  # the previous period's run, if the job is scheduled just before a boundary
     ],
 )
+@pytest.mark.long(except_every=3)
 def test_a_run_from_an_earlier_period_is_reported(locks, cluster, age, in_period, is_silent):
     assert runs(locks, -DAY)  # only a pinned name can have a run in progress
     with cluster.connect("b").lock("job"):

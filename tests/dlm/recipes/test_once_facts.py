@@ -105,6 +105,7 @@ def test_after_a_loss_of_most_disks_a_job_is_neither_run_nor_skipped(stage):
 
 @AT_MOST_ONCE
 @pytest.mark.parametrize("has_run", [False, True], ids=["first run", "later run"])
+@pytest.mark.long(except_every=3)
 def test_without_a_quorum_of_disks_a_job_obeys_its_timeout_and_stays_due(stage, at_most_once, has_run):
     if has_run:
         assert stage.once(offer()) is True

@@ -44,6 +44,7 @@ def hiding_a_generator(result):
 
 
 @results
+@pytest.mark.long(except_every=3)
 def test_the_work_in_a_result_runs_under_the_lock_and_its_failure_leaves_the_job_due(dlm_cluster, pool, result):
     locks, seen = dlm.connect(), []
     with pytest.raises(OSError):
@@ -59,6 +60,7 @@ def in_task(pool, work):
 
 @pytest.mark.parametrize("result", [*RESULTS.values(), in_task], ids=[*RESULTS, "task"])
 @in_loop
+@pytest.mark.long(except_every=3)
 async def test_a_task_finishes_the_result_of_its_job_too(dlm_cluster, pool, result):
     async def failing(_):
         return result(pool, fail)

@@ -82,6 +82,7 @@ def named_nodes(error):
 
 @troubles
 @pytest.mark.parametrize("node", "ac")
+@pytest.mark.long(except_every=3)
 def test_one_bad_disk_delays_nobody(cluster, disks, node, problem):
     disks.spoil(node, problem)
     with cluster.frozen():

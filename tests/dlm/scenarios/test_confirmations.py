@@ -113,6 +113,7 @@ def stable_grant_survives(members, hops):
 
 @pytest.mark.parametrize("members", [2, 3])
 @pytest.mark.parametrize("survives", [conversion_survives, value_survives, keep_survives, stable_grant_survives])
+@pytest.mark.long(except_every=3)
 def test_a_confirmed_operation_behind_a_safe_message_survives_a_lost_token_and_a_crash(survives, members):
     assert {survives(members, hops) for hops in HOPS} == {False, True}
 

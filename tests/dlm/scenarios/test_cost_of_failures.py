@@ -24,6 +24,7 @@ def until_all_have_seen(stage: Stage, survivors: tuple[int, ...]) -> None:
 
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.parametrize("what", ["waits", "converts", "waits for a publication", "has a value block to hear of"])
+@pytest.mark.long(except_every=3)
 def test_no_message_between_a_view_and_the_first_grant(what: str, seed: int) -> None:
     """Among those that go on; what stands in the way of the answer is the dead node's lease alone."""
     stage = Stage(seed)
@@ -58,6 +59,7 @@ def granted_now(stage: Stage, waiting: list[Operation]) -> Operation:
 
 
 @pytest.mark.parametrize("dead", ["the holder", "a waiter in front", "a waiter in between", "a bystander"])
+@pytest.mark.long(except_every=3)
 def test_the_order_of_those_who_wait_outlives_a_failure(dead: str) -> None:
     """The kernel rebuilds its queues from those who are left, in whatever order they report."""
     for seed in range(3):

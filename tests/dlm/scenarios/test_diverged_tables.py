@@ -73,6 +73,7 @@ def position(table: Table) -> None:
 
 @pytest.mark.parametrize("guilty", [1, 2, 3])
 @pytest.mark.parametrize("flip", [fence, forgotten, position])
+@pytest.mark.long(except_every=4)
 def test_a_flip_is_found_and_mended(
     flip: Callable[[Table], None], guilty: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -167,6 +167,7 @@ OVERLAPS = [["cancel"], ["unlock"], ["cancel", "unlock"]]
 @pytest.mark.parametrize("moment", MOMENTS)
 @pytest.mark.parametrize("overlap", OVERLAPS, ids="+".join)
 @pytest.mark.parametrize("verb", ["lock", "waiting lock", "convert", "waiting convert"])
+@pytest.mark.long(except_every=3)
 def test_s07_cancel_and_unlock_overlap_with_what_is_in_flight(verb: str, overlap: list[str], moment: str) -> None:
     """Each of them is answered once (a second answer is an error in the bus), and they agree."""
     bus = Bus()

@@ -15,7 +15,6 @@ from tests.dlm.stage import Stage
 from tests.lab.locks.workload import LockPlugin
 from tests.lab.ring.simulator.options import Options, draw, scaled
 from tests.lab.ring.simulator.run import run
-from tests.tiers.searches import first_in_gate
 from vsync.quorum import counted_node_list
 from vsync.testing.evs_views import Violation
 
@@ -95,7 +94,8 @@ def unequal(seed: int) -> Options:
     return replace(options, leases=tuple(leases), upgrade=0)
 
 
-@pytest.mark.parametrize("seed", first_in_gate(2, range(1, 7)))
+@pytest.mark.parametrize("seed", range(1, 7))
+@pytest.mark.long(except_every=3)
 def test_random_faults(seed: int) -> None:
     assert run(unequal(seed), [LockPlugin(seed)]).violation is None
 
@@ -104,6 +104,7 @@ SCENARIOS = (stands_still, all_others_restart, comes_from_longer_leases)
 
 
 @pytest.mark.parametrize("scenario", SCENARIOS)
+@pytest.mark.long(except_every=3)
 def test_one_valid_holder(scenario: object) -> None:
     scenario(0)  # type: ignore[operator]
     with not_agreed():

@@ -300,6 +300,7 @@ def test_c14_a_write_that_nobody_else_has_is_not_acknowledged(seed: int) -> None
 
 
 @pytest.mark.parametrize("steps", range(0, 60, 6))
+@pytest.mark.long(except_every=3)
 def test_c14_what_was_acknowledged_is_read_or_known_to_be_lost(steps: int) -> None:
     """The same with a daemon that dies at any moment after the release was called."""
     stage = Stage(steps)

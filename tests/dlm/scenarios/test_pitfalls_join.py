@@ -45,6 +45,7 @@ def same_tables(stage: Stage) -> bool:
 
 
 @pytest.mark.parametrize("seed", range(4))
+@pytest.mark.long(except_every=3)
 def test_e1_writers_at_full_rate_during_a_join(seed: int) -> None:
     """Every name changes several times while its part of the table is on its way: the joiner ends with the same
     table as all others (the simulator's rule TABLE compares), and nobody has had to wait for it.
@@ -98,6 +99,7 @@ def circle(stage: Stage, writers: list[Client], names: tuple[bytes, bytes]) -> l
 
 
 @pytest.mark.parametrize("seed", range(4))
+@pytest.mark.long(except_every=3)
 def test_e2_a_circle_across_names_of_which_the_joiner_has_one(seed: int) -> None:
     """Who is refused depends on both names. The joiner, which may have only one of them at that position, comes to
     the same result when it gets there.

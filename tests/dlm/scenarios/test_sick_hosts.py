@@ -18,6 +18,7 @@ from vsync.types.views import ClusterConfig, QuorumConfig
 
 
 @pytest.mark.parametrize(("seed", "name"), list(enumerate(SICKNESSES)))
+@pytest.mark.long(except_every=3)
 def test_no_healthy_holder_lapses(seed, name):
     outcome = measure(name, SICKNESSES[name].least_nodes, seed, seconds=5)
     assert not outcome.healthy_lapsed

@@ -107,6 +107,7 @@ FLIPS = [fence, mode, value, numbers, position, life, decided]
 class TestDivergence:
     @pytest.mark.parametrize("guilty", [1, 2, 3])
     @pytest.mark.parametrize("flip", FLIPS)
+    @pytest.mark.long(except_every=4)
     def test_it_is_found_at_the_next_check(
         self, guilty: int, flip: Callable[[Table], None], events: list[tuple[int, str, dict[str, Any]]]
     ) -> None:
@@ -286,6 +287,7 @@ class TestQuiet:
         assert not bus[3].service.replica.complete
 
     @pytest.mark.parametrize("seed", range(20))
+    @pytest.mark.long(except_every=3)
     def test_never_without_reason(self, seed: int, events: list[tuple[int, str, dict[str, Any]]]) -> None:
         """Random operations, deaths, restarts and views, with a check every 8 events."""
         rng, bus = random.Random(seed), Bus()

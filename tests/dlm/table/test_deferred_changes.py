@@ -14,10 +14,10 @@ from tests.dlm import ordered
 from tests.dlm.bus import LEASE, Bus
 from tests.dlm.ordered import NODES, apply_all
 from tests.dlm.table_pair import A, B, C, Pair, Scene
-from tests.tiers.searches import first_in_gate
 
 
-@pytest.mark.parametrize("seed", first_in_gate(6, range(24)))
+@pytest.mark.parametrize("seed", range(24))
+@pytest.mark.long(except_every=4)
 def test_it_makes_no_difference_when_it_is_done(seed: int) -> None:
     pair = Pair(seed)
     for _ in range(200):

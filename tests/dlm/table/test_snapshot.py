@@ -12,7 +12,6 @@ from dlm.table.snapshot import Damage, StateCopy, StateReader
 from dlm.table.table import Table
 from tests.dlm.ordered import NODES, apply_all
 from tests.dlm.table_pair import A, B, C, Pair, Scene
-from tests.tiers.searches import first_in_gate
 
 
 class Running:
@@ -46,7 +45,8 @@ class Running:
         table.invariants()
 
 
-@pytest.mark.parametrize("seed", first_in_gate(6, range(24)))
+@pytest.mark.parametrize("seed", range(24))
+@pytest.mark.long(except_every=4)
 def test_it_is_what_there_was(seed: int) -> None:
     """Random histories, with what is due left undone, and up to three copies of different positions at a time."""
     pair = Pair(seed)

@@ -53,6 +53,7 @@ FAULTS = {
 
 
 @pytest.mark.parametrize("name", FAULTS)
+@pytest.mark.long(except_every=3)
 def test_a_fault_ends_the_cover_of_the_nodes_that_it_touches(name):
     cluster, (fault, covered) = Watched(), FAULTS[name]
     fault(cluster)

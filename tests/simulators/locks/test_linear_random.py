@@ -198,6 +198,7 @@ CERTAIN: list[Callable[[Notes, random.Random], bool]] = [
 
 
 @pytest.mark.parametrize("damage", CERTAIN, ids=lambda damage: damage.__name__)
+@pytest.mark.long(except_every=3)
 def test_damage_is_seen(damage: Callable[[Notes, random.Random], bool]) -> None:
     done = 0
     for seed in range(150):
@@ -283,6 +284,7 @@ def sane(history: History) -> bool:
     return not history.problems
 
 
+@pytest.mark.long
 def test_the_verdict_on_the_order_is_that_of_a_search() -> None:
     """Where each grant has a fence of its own, as the other rules demand."""
     found = {True: 0, False: 0}

@@ -126,6 +126,7 @@ def excuses_for(cause, planned=False):
 
 
 @pytest.mark.parametrize("cause", [excuse.name for excuse in EXCUSES])
+@pytest.mark.long(except_every=3)
 def test_a_loss_gets_the_excuse_of_its_cause(cause):
     assert cause in excuses_for(cause)
 

@@ -49,6 +49,7 @@ def test_locks_that_are_cached_by_default_are_used_again_under_faults() -> None:
     raise AssertionError(f"only {count} uses")
 
 
+@pytest.mark.long
 def test_locks_are_granted_in_these_runs() -> None:
     plugins = [LockPlugin(seed) for seed in range(1, 6)]
     for seed, plugin in enumerate(plugins, 1):

@@ -29,6 +29,7 @@ class TestReplay:
         assert run(draw(11, 5)).trace.hash == run(draw(11, 5)).trace.hash
         assert run(draw(11, 5)).trace.hash != run(draw(12, 5)).trace.hash
 
+    @pytest.mark.long
     def test_also_in_another_process_with_other_string_hashes(self) -> None:
         """No iteration over a bare set of strings or bytes may decide anything."""
         hashes = set()

@@ -71,6 +71,7 @@ class Rig(Plugin):
 
 
 @pytest.mark.parametrize("command", COMMANDS)
+@pytest.mark.long(except_every=3)
 def test_a_command_waits_for_a_change_of_votes(command):
     refusals = set()
     for step in range(0, 30, 3):

@@ -69,6 +69,7 @@ def test_h_is_help_and_help_is_clean(words, capsys):
 
 @pytest.mark.parametrize("words", VERBS)
 @pytest.mark.parametrize("url", ["--url there", "--url=there", "-u there"])
+@pytest.mark.long(except_every=5)
 def test_url_stands_anywhere(words, url, given, capsys):
     parts = words.split()
     for place in range(1, len(parts) + 1):

@@ -125,5 +125,6 @@ for _ in range(5):
 @pytest.mark.parametrize(
     "module", ["vsync.client.client", "vsync.client.aio", "vsync.runtime.node", "vsync.daemon"]
 )
+@pytest.mark.long(except_every=3)
 def test_clients_and_nodes_load_the_protection(module):
     assert output_of(f"import sys, {module}; print('{thread_start.__name__}' in sys.modules)") == ["True"]

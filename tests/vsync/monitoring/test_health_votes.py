@@ -81,6 +81,7 @@ def test_a_join_is_no_alarm_unless_its_votes_are_stuck(votes):
 
 
 @pytest.mark.parametrize(("size", "absent"), [(3, ""), (4, ""), (4, "d"), (5, "e")])
+@pytest.mark.long(except_every=3)
 def test_all_small_clusters_are_judged_right_and_cured_by_changes_that_the_nodes_accept(size, absent):
     def survives(votes, failed):
         return 2 * sum(each for name, each in votes.items() if name not in (*absent, failed)) > sum(votes.values())

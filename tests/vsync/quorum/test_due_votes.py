@@ -93,6 +93,7 @@ def test_two_nodes_get_their_votes_while_one_of_three_is_down() -> None:
 
 
 @pytest.mark.parametrize("quorum", [*POLICIES, *TIES], ids=name)
+@pytest.mark.long(except_every=3)
 def test_votes_come_to_rest_in_every_view(quorum: QuorumConfig) -> None:
     """``way`` fails if an extra vote is given and taken back over and over."""
     for state, present, _ in histories(quorum)[1]:

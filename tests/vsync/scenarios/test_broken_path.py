@@ -28,6 +28,7 @@ def every_path(nodes):
 
 
 @pytest.mark.parametrize("paths", every_path(3), ids=str)
+@pytest.mark.long(except_every=3)
 def test_one_broken_path_costs_one_pause(paths):
     one_pause(3, paths)
 

@@ -32,6 +32,7 @@ def join_group(cluster: SimCluster, node: int, session: int = 7) -> None:
 
 
 @pytest.mark.parametrize("after_ms", [0, 1, 2, 3, 5, 8, 12])
+@pytest.mark.long(except_every=3)
 def test_03_a_member_that_dies_in_the_change_that_took_it_in_leaves_no_ghost(after_ms: int) -> None:
     """corosync 2ab885ab: its join list was replayed in the next round; a ghost member for ever."""
     with SimCluster(n=3, seed=after_ms) as cluster:
@@ -223,6 +224,7 @@ def test_32_an_idle_ring_wakes_up_at_once(node: int) -> None:
 
 @pytest.mark.parametrize("state", [State.GATHER, State.COMMIT, State.RECOVERY, State.OPERATIONAL])
 @pytest.mark.parametrize("kind", ["DATA", "TOKEN", "JOIN", "COMMIT", "MERGE_DETECT", "HOLD_CANCEL"])
+@pytest.mark.long(except_every=3)
 def test_33_old_frames_of_every_kind_are_harmless_in_every_state(kind: str, state: State) -> None:
     """corosync c1392556, 7839990f and others: what a state did not expect. Here it gets all that was ever sent."""
     world = World(3)

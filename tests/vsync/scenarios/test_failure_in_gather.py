@@ -34,6 +34,7 @@ def others_stay_together(size, starter, victim, moment, seed, policy, timing=Non
 
 
 @pytest.mark.parametrize(("size", "starter", "victim", "policy"), CASES)
+@pytest.mark.long(except_every=3)
 def test_a_node_that_is_cut_off_during_a_view_change_does_not_split_the_others(size, starter, victim, policy):
     moments = enumerate(MOMENTS, 1)
     assert [

@@ -104,6 +104,7 @@ class TestJGroups:
 
     @pytest.mark.parametrize("victim", [1, 3])
     @pytest.mark.parametrize("state", [State.GATHER, State.COMMIT, State.RECOVERY])
+    @pytest.mark.long(except_every=3)
     def test_a_merge_survives_the_death_of_its_leaders(self, victim: int, state: State) -> None:
         """JGRP-1426, 1682, 1735: stuck for ever after the merge leader died; nobody could join any more."""
         world = World(4).together()

@@ -38,6 +38,7 @@ def heal_but(cluster, *paths):
 
 @pytest.mark.parametrize("ways", [slice(2), slice(1), slice(1, 2)], ids=["both", "from", "to"])
 @pytest.mark.parametrize(("returning", "unheard"), list(permutations((1, 2, 3), 2)))
+@pytest.mark.long(except_every=4)
 def test_a_returning_node_pushes_no_member_out(returning, unheard, ways):
     with SimCluster(3, 1) as cluster:
         members = without(cluster, returning)

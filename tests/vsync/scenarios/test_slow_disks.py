@@ -41,6 +41,7 @@ def test_the_next_view_change_begins_with_the_usual_time():
 
 @pytest.mark.parametrize(("nodes", "write_ms"), [(3, 150), (3, 250), (5, 220)])
 @pytest.mark.parametrize("restarted", [1, 2, 3])
+@pytest.mark.long(except_every=4)
 def test_a_restart_fails_no_node_if_all_disks_are_equally_slow(nodes, write_ms, restarted):
     cluster = running(nodes)
     for node in cluster:

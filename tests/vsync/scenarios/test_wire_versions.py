@@ -82,6 +82,7 @@ def test_a_node_that_is_too_old_is_refused_with_advice(old):
 
 @pytest.mark.parametrize(("old", "down_s"), [(Unnamed, 0), (TooOld, 0), (TooOld, 30)])
 @pytest.mark.parametrize(("size", "new"), [(3, 1), (3, 2), (3, 3), (5, 1), (5, 4)])
+@pytest.mark.long(except_every=4)
 def test_a_node_that_is_upgraded_too_early_does_not_disturb_the_old_ones(size, new, down_s, old):
     """Only one side refuses the other: the old nodes would form a ring with it."""
     cores = dict.fromkeys(range(1, size + 1), old)

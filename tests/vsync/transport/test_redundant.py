@@ -82,6 +82,7 @@ def test_a_batch_is_bounded_and_the_rest_stays_pollable(pair: tuple[Transport, T
         got += batch.count(b"x")
 
 
+@pytest.mark.long(except_every=3)
 def test_sending_to_nobody_or_to_a_full_queue_drops_and_counts(pair: tuple[Transport, Transport]) -> None:
     a, b = pair
     a.send((9,), b"x")

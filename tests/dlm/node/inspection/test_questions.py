@@ -199,6 +199,7 @@ def test_a_question_shows_a_cached_lock_only_if_it_is_in_use(
 
 
 @pytest.mark.parametrize("seed", range(12))
+@pytest.mark.long(except_every=3)
 def test_a_fresh_answer_has_what_was_held_throughout_and_nothing_released_before(seed: int) -> None:
     bus, rng = Bus(), random.Random(seed)
     asked: dict[int, tuple[set[int], set[int]]] = {}

@@ -185,6 +185,7 @@ def test_a_parked_lock_is_taken_away_when_it_has_been_resumed(command: str) -> N
 
 @pytest.mark.parametrize("ordered", [True, False])
 @pytest.mark.parametrize(("old", "new"), [(PR, EX), (EX, PR)])
+@pytest.mark.long(except_every=3)
 def test_a_conversion_whose_reply_is_lost_ends_in_the_next_session(old: int, new: int, ordered: bool) -> None:
     stage = KeepStage()
     holder, held = stage.holder(mode=dlm.Mode(old).name)

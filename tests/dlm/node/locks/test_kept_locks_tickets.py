@@ -256,6 +256,7 @@ ENDS = [crash, hang_up, close_lockspace, close_by_node, stall, stop, purge, brea
 
 
 @pytest.mark.parametrize("end", ENDS)
+@pytest.mark.long(except_every=3)
 def test_operators_see_no_difference_from_an_ordinary_lock(end):
     def story(stage, has_ticket):
         Raw(stage, 3).lock(mode=NL)  # so that the name is replicated in both cases
@@ -274,6 +275,7 @@ def test_operators_see_no_difference_from_an_ordinary_lock(end):
 
 @pytest.mark.parametrize("lock_delay_ms", [0, round(1000 * LEASE_S)])
 @pytest.mark.parametrize("end", ENDS)
+@pytest.mark.long(except_every=3)
 def test_a_waiter_gets_it_as_soon_as_an_ordinary_lock_and_never_while_its_handle_is_valid(end, lock_delay_ms):
     """A handle that outlasted its session until its last lease would overlap with the grant after a goodbye."""
 

@@ -87,6 +87,7 @@ def test_names_that_one_node_uses_alone_become_its_own_again() -> None:
 
 @pytest.mark.parametrize("forms", list(itertools.product(FORMS, repeat=2)), ids="-".join)
 @pytest.mark.parametrize("how", ["wait", "try", "conflict", "try-conflict", "cancel", "close", "unlock"])
+@pytest.mark.long(except_every=7)
 def test_every_mix_of_forms(forms: tuple[str, str], how: str) -> None:
     bus = Bus()
     names = (A, B)

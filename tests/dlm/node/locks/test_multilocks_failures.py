@@ -33,6 +33,7 @@ def scene(kind: str) -> tuple[Bus, int, int]:
 @pytest.mark.parametrize("kind", ["owner", "shared"])
 @pytest.mark.parametrize("steps", range(6))
 @pytest.mark.parametrize("seed", range(3))
+@pytest.mark.long(except_every=3)
 def test_the_owner_dies(kind: str, steps: int, seed: int) -> None:
     """Node 3 dies at each moment of it: then nothing stands in the way."""
     bus, rid, first = scene(kind)
@@ -59,6 +60,7 @@ def test_the_owner_dies(kind: str, steps: int, seed: int) -> None:
 @pytest.mark.parametrize("kind", ["owner", "shared"])
 @pytest.mark.parametrize("steps", range(6))
 @pytest.mark.parametrize("seed", range(3))
+@pytest.mark.long(except_every=3)
 def test_the_home_dies(kind: str, steps: int, seed: int) -> None:
     """Node 2 dies at each moment: nothing of its multi-lock stays, in any queue."""
     bus, _, _ = scene(kind)

@@ -14,7 +14,6 @@ import pytest
 from tests.dlm import random_steps
 from tests.dlm.bus import Bus, Node
 from tests.dlm.random_steps import finish, unanswered
-from tests.tiers.searches import first_in_gate
 
 NAMES = (*random_steps.NAMES, b"d")
 
@@ -48,7 +47,8 @@ def operate(bus: Bus, rng: random.Random, node: Node) -> None:
         )
 
 
-@pytest.mark.parametrize("seed", first_in_gate(6, range(24)))
+@pytest.mark.parametrize("seed", range(24))
+@pytest.mark.long(except_every=4)
 @pytest.mark.parametrize("nodes", [3, 5])
 def test_multi_random(nodes: int, seed: int) -> None:
     rng = random.Random(seed * 10 + nodes)

@@ -338,6 +338,7 @@ def passing_on(fault, delay_s, has_ticket):
 
 @pytest.mark.parametrize("delay_s", [0, 3 * LEASE_S])
 @pytest.mark.parametrize("fault", FAULTS)
+@pytest.mark.long(except_every=3)
 def test_a_lock_with_only_a_ticket_passes_on_like_an_ordinary_one(fault, delay_s):
     ordinary, with_ticket = passing_on(fault, delay_s, False), passing_on(fault, delay_s, True)
     assert with_ticket == (pytest.approx(ordinary[0], abs=SOON_S), False)

@@ -777,6 +777,7 @@ class TestViews:
 
 
 @pytest.mark.parametrize("seed", range(30))
+@pytest.mark.long(except_every=3)
 def test_replicas_agree_and_every_request_has_one_answer(seed: int) -> None:
     """Random requests about two spaces and a few names, with views: equal tables, no lock without a space."""
     rng = random.Random(seed)

@@ -33,6 +33,7 @@ def survive(stage, handles):
 
 @pytest.mark.parametrize("remote", [False, True])
 @pytest.mark.parametrize("nodes", [1, 2, 3, 5])
+@pytest.mark.long(except_every=3)
 def test_locks_survive_a_stop_of_all_nodes_at_once(nodes, remote):
     stage, everybody = KeepStage(nodes), range(1, nodes + 1)
     handles = holders(stage, remote)
@@ -88,6 +89,7 @@ def test_autopilot_learns_which_members_are_stopping():
 
 
 @pytest.mark.parametrize("order", list(permutations((1, 2, 3))), ids=str)
+@pytest.mark.long(except_every=3)
 def test_any_quorum_continues_the_table_after_a_stop_in_order(order):
     stage = KeepStage()
     handles = holders(stage)

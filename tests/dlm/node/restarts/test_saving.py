@@ -171,6 +171,7 @@ DURING_THE_LOAD = {
 
 
 @pytest.mark.parametrize("event", DURING_THE_LOAD)
+@pytest.mark.long(except_every=3)
 def test_locks_survive_what_happens_while_the_table_is_loaded(event):
     stage = KeepStage()
     _, held = stage.holder(remote=False)

@@ -337,6 +337,7 @@ def test_the_table_that_was_caught_up_with_is_a_donors() -> None:
 
 
 @pytest.mark.parametrize("seed", range(60))
+@pytest.mark.long(except_every=3)
 def test_any_split_of_a_history(seed: int) -> None:
     """Any part of the order at each node, all apart, all together again: one table, and nothing is lost."""
     rng = random.Random(seed)

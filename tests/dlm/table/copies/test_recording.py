@@ -77,6 +77,7 @@ def busy(bus: Bus, rng: random.Random, steps: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(12))
+@pytest.mark.long(except_every=3)
 def test_it_becomes_what_it_was(seed: int) -> None:
     """Random operations and views; node 1 goes on all the time."""
     rng, bus = random.Random(seed), Bus()

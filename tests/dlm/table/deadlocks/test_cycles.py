@@ -71,6 +71,7 @@ def circular(pairs: Iterable[tuple[Hashable, Hashable]]) -> bool:
 
 
 @pytest.mark.parametrize("seed", range(8))
+@pytest.mark.long(except_every=3)
 def test_the_edges_left_out_follow_from_the_others(seed: int) -> None:
     """Every request and every owner, not only those in circles: from the same nodes circles can be reached."""
     rng = random.Random(seed)
@@ -243,6 +244,7 @@ class Replicas:
 
 
 @pytest.mark.parametrize("seed", range(6))
+@pytest.mark.long(except_every=3)
 def test_d6_equal_victims_circles_and_tables_everywhere(seed: int) -> None:
     rng = random.Random(seed)
     names = [b"\0%d" % i for i in range(4)]

@@ -213,6 +213,7 @@ def test_the_checksum_does_not_depend_on_how_a_table_was_got() -> None:
 
 
 @pytest.mark.parametrize("seed", range(30))
+@pytest.mark.long(except_every=3)
 def test_held_at_any_position_is_what_was_seen_then(seed: int) -> None:
     """Random operations of three nodes on three names, with deaths and views: every position, at every node."""
     rng, bus = random.Random(seed), Bus()

@@ -18,6 +18,7 @@ def test_only_slow_paths_are_suspended_and_the_view_stays():
     assert result.views <= run(options).views  # those of the start
 
 
+@pytest.mark.long
 def test_a_seed_with_slow_paths_replays():
     options = replace(draw(1, 3), slow_udp=SLOW_US)
     assert run(options).trace.hash == run(options).trace.hash

@@ -103,6 +103,7 @@ def test_who_hears_of_a_newcomer_through_a_member_does_not_ask_twice() -> None:
 
 
 @pytest.mark.parametrize("seed", range(30))
+@pytest.mark.long(except_every=3)
 def test_nobody_waits_for_what_was_said_before(seed: int) -> None:
     """Several come at once, and in whatever order the nodes hear of each other nobody has to say a thing twice."""
     joined_within_a_join_interval(Slower(5, seed), "1 3 5", "2 4")

@@ -28,6 +28,7 @@ def send_slowly(story, node, count, ms):
 
 @STORIES
 @pytest.mark.parametrize("nodes", [2, 3, 5])
+@pytest.mark.long(except_every=3)
 def test_no_message_waits_for_a_held_token(kind, nodes):
     """Senders take turns after runs and pauses of any length. Each waits for a HOLD_CANCEL and one rotation."""
     story, draw, node, submitted = kind(nodes), random.Random(nodes), 1, []
