@@ -25,6 +25,7 @@ settings.register_profile("repeat", settings.get_profile("search"), derandomize=
 settings.load_profile("repeat")
 
 THOROUGH_TIMEOUT_FACTOR = 10  #: thorough searches do up to thirty times the usual work
+_BEGAN = pytest.StashKey[float]()
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -65,11 +66,14 @@ def pytest_collection():
         gc.enable()
 
 
+def timeout_of(item: pytest.Item) -> pytest.Mark:
+    return item.get_closest_marker("timeout") or pytest.mark.timeout(float(item.config.getini("timeout") or 0)).mark
+
+
 def pytest_itemcollected(item: pytest.Item) -> None:
     """A timeout is there to end a test that hangs, so it grows with the work. Deadlines inside a test do not."""
     if THOROUGH:
-        default = pytest.mark.timeout(float(item.config.getini("timeout") or 0)).mark
-        usual = item.get_closest_marker("timeout", default)
+        usual = timeout_of(item)
         item.add_marker(pytest.mark.timeout(usual.args[0] * THOROUGH_TIMEOUT_FACTOR, **usual.kwargs), append=False)
 
 
@@ -82,8 +86,12 @@ def no_signal_stays_blocked():
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)
-def pytest_runtest_makereport():
-    return failed_if_skipped((yield))
+def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo):
+    report, began = (yield), item.stash.setdefault(_BEGAN, call.start)
+    # The timeout is an exception, which a ``with`` block may replace by one that the test expects.
+    if report.passed and call.when == "call" and 0 < timeout_of(item).args[0] <= call.stop - began:
+        report.outcome, report.longrepr = "failed", "the test has passed only after its timeout"
+    return failed_if_skipped(report)
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)

@@ -1,6 +1,7 @@
 """The verbs do the same in memory and with daemons; and what only the cluster in memory can do."""
 
 import asyncio
+import contextlib
 import os
 import random
 import subprocess
@@ -45,6 +46,7 @@ def frozen(memory):
 
 
 @pytest.mark.parametrize("fault", ["partition", "pause"])
+@pytest.mark.long(except_every=2)
 def test_a_silent_node_is_suspended_and_then_evicted(either, fault):
     told = []
     old = either.connect("a").acquire(fault, on_lost=lambda _, reason: told.append(reason))
@@ -222,9 +224,29 @@ def test_mistakes_are_refused(memory):
 
 def test_a_failure_of_a_core_leaves_no_client_waiting():
     with pytest.raises(ClusterError, match="ZeroDivisionError"), MemoryCluster(1) as cluster:
+        locks = cluster.connect()
+        assert locks.try_lock("y")
         cluster._hosts["a"].core.request = lambda *_: 1 / 0
-        with pytest.raises(dlm.NotConnected):
-            cluster.connect().acquire("x")
+        with pytest.raises(BaseException) as caught:
+            locks.acquire("x")
+    assert caught.type is dlm.NotConnected
+
+
+def test_a_failure_of_a_core_during_connect_is_raised_there(monkeypatch):
+    def connect_and_fail(url, connect=dlm.connect):
+        client = connect(url)
+        assert client.try_lock("y")
+        cluster._hosts["a"].core.request = lambda *_: 1 / 0
+        with contextlib.suppress(dlm.NotConnected, dlm.LockTimeout):
+            client.acquire("x", timeout=0.1)
+        cluster._thread.join()
+        return client
+
+    with pytest.raises(ClusterError, match="ZeroDivisionError"), MemoryCluster(1) as cluster:
+        monkeypatch.setattr(dlm, "connect", connect_and_fail)
+        with pytest.raises(BaseException) as caught:
+            cluster.connect()
+    assert caught.type is ClusterError
 
 
 def test_a_cluster_in_memory_uses_up_no_ports(monkeypatch):

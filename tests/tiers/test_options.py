@@ -18,6 +18,14 @@ from tests.effort import sample
 @pytest.mark.parametrize("case", sample(range(6), one_in=3))
 def test_it(case): ...
 """
+SWALLOWED = """
+import contextlib, signal, time
+
+def test_it():
+    with contextlib.suppress(BaseException):
+        signal.pause()
+    time.sleep(0.2)
+"""
 LIMITS = """
 import signal
 import pytest
@@ -56,3 +64,8 @@ def test_an_unexpected_skip_fails_in_ci_only(tmp_path, kind):
     strict = run_pytest("-n", "1", cwd=tmp_path, FAIL_ON_SKIP="1", EXPECTED_SKIPS="IPv6")
     assert strict.returncode
     assert "unexpected skip: no jq" in strict.stdout
+
+
+def test_a_test_that_swallows_its_timeout_fails(tmp_path):
+    (tmp_path / "test_it.py").write_text(SWALLOWED)
+    assert "passed only after its timeout" in run_pytest("-o", "timeout=0.2", cwd=tmp_path).stdout

@@ -108,6 +108,7 @@ class Cluster(ABC):
         """
         client = dlm.connect(self.url(node), **options)
         self._clients.append((node, client))
+        self._check()  # a cluster that has failed meanwhile has not closed this client, which would wait forever
         return client
 
     def async_client(self, node: str = "a", **options: Unpack[ClientOptions]) -> dlm.AsyncClient:
