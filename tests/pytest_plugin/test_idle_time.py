@@ -92,6 +92,7 @@ def test_a_lock_delay_ends_at_its_own_time(cluster):
 
 
 @pytest.mark.parametrize("fault", ["partition", "pause"])
+@pytest.mark.long(except_every=2)
 def test_a_node_returns_after_an_hour(cluster, fault):
     held = cluster.connect("c").acquire("x", keep=False)
     getattr(cluster, fault)("c")
@@ -102,6 +103,7 @@ def test_a_node_returns_after_an_hour(cluster, fault):
     assert cluster.connect("c").try_lock("x")
 
 
+@pytest.mark.long
 def test_the_periods_move_with_the_cluster():
     with MemoryCluster() as cluster:
         locks, offset = cluster.connect(), (time.time() - HOUR / 2) % HOUR  # far from the end of a period

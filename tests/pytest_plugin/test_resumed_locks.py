@@ -94,6 +94,7 @@ def test_real_time_gives_no_ticket_while_the_clock_is_frozen(cluster):
 
 
 @pytest.mark.parametrize("fault", ["kill", "pause", "partition"])
+@pytest.mark.long(except_every=3)
 def test_the_clock_does_not_outrun_a_client_that_resumes_its_lock(cluster, fault):
     with cluster.connect("a").lock("job") as held:
         cluster.advance(TICKET_S)

@@ -74,6 +74,7 @@ def in_turn(votes, members, policy, tie):
 
 @pytest.mark.parametrize("tie", [False, True])
 @pytest.mark.parametrize("policy", ["majority", LAST_MAN])
+@pytest.mark.long(except_every=3)
 def test_the_numbers_are_those_of_the_worst_choice_of_nodes(policy, tie):
     for weights, absent in itertools.product(itertools.product(range(3), repeat=5), ("", "a")):
         votes = dict(zip("abcde", weights, strict=True))

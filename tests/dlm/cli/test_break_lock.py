@@ -42,6 +42,7 @@ def test_plain_locks_with_similar_names_are_spared(memory, dlm_says):
 
 
 @pytest.mark.parametrize("name", ["x", "-x", "line\nfeed", "two words"])
+@pytest.mark.long(except_every=3)
 def test_an_ambiguous_name_is_refused_with_a_command_for_each_holder(memory, dlm_says, name):
     locks = memory.connect("a", space="web")
     handles = [locks.acquire(name), locks.election(name).campaign(), locks.semaphore(name, 2).acquire()]

@@ -17,6 +17,7 @@ def age(dlm_says):
 
 
 @pytest.mark.parametrize("kind", TAKE)
+@pytest.mark.long(except_every=3)
 def test_the_wait_is_not_part_of_the_age(memory, dlm_says, pool, kind):
     first = TAKE[kind](memory.connect("a"))
     second = pool.submit(TAKE[kind], memory.connect("c", name="worker"))

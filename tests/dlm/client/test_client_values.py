@@ -37,6 +37,7 @@ def block(client: dlm.Client, name: bytes) -> tuple[bytes, bool]:
 
 @pytest.mark.parametrize(("old", "new", "direction"), CELLS, ids=lambda x: getattr(x, "name", x))
 @pytest.mark.parametrize("what", ["plain", "value", "invalidate"])
+@pytest.mark.long(except_every=3)
 def test_every_conversion_and_the_value_block(
     one: dlm.Client, two: dlm.Client, name: bytes, old: Mode, new: Mode, direction: str, what: str
 ) -> None:

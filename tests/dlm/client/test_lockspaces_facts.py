@@ -93,6 +93,7 @@ def test_after_a_power_cut_a_lockspace_with_recovery_is_blocked_until_that_is_re
     ],
     ids=["create", "first use", "set", "release"],
 )
+@pytest.mark.long(except_every=3)
 def test_without_a_quorum_of_disks_a_change_raises_and_names_the_nodes(stage, change):
     stage.once(lambda locks: locks.create_space("s"))
     stage.hang(2, 3)

@@ -148,6 +148,7 @@ def test_elections_and_counters_refuse(client):
 
 
 @pytest.mark.parametrize("clone", [pickle.dumps, copy.copy, copy.deepcopy])
+@pytest.mark.long(except_every=3)
 def test_handles_refuse(client, clone):
     async def with_asyncio():
         async with dlm.AsyncClient() as locks, locks.lock("x") as held:

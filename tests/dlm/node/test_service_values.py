@@ -116,6 +116,7 @@ def test_l2_ivvalblk_goes_before_valblk_and_keeps_the_contents(scene: Scene) -> 
 
 @pytest.mark.parametrize("flags", ["", "valblk", "ivvalblk", "valblk ivvalblk"])
 @pytest.mark.parametrize("mode", MODES, ids=NAMES)
+@pytest.mark.long(except_every=3)
 def test_l3_a_release_writes_from_pw_and_ex_alone(scene: Scene, mode: int, flags: str) -> None:
     _, h = scene.lock(scene.mine, mode)
     scene.unlock(h, value=b"new", **dict.fromkeys(flags.split(), True))

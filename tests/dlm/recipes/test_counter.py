@@ -100,6 +100,7 @@ def test_after_a_loss_of_most_disks_a_counter_raises_until_that_is_accepted(stag
 
 
 @pytest.mark.parametrize("amount", [1, HUGE])
+@pytest.mark.long(except_every=2)
 def test_without_a_quorum_of_disks_no_call_succeeds_and_each_names_the_nodes(stage, amount):
     assert stage.once(add()) == 1
     stage.hang(2, 3)

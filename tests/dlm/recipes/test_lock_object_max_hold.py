@@ -124,6 +124,7 @@ def test_a_job_that_outlasts_its_limit_is_not_recorded(cluster, locks, rival, na
     assert not locks.once_per(name, YEAR, id)
 
 
+@pytest.mark.long
 def test_the_record_of_a_job_that_took_over_survives_the_hung_run(cluster, locks, rival, name):
     took_over = []
 
@@ -138,6 +139,7 @@ def test_the_record_of_a_job_that_took_over_survives_the_hung_run(cluster, locks
 
 
 @in_loop
+@pytest.mark.long
 async def test_the_recipes_of_an_async_client_have_the_same_limits(cluster, rival, name):
     async def work(held):
         await hang(cluster, held)

@@ -223,6 +223,7 @@ def test_a_run_from_an_earlier_period_is_reported(locks, cluster, age, in_period
             assert not runs(locks, in_period, timeout=0)
 
 
+@pytest.mark.long
 def test_a_call_that_has_waited_for_a_whole_period_reports_the_holder(locks, cluster):
     with ThreadPoolExecutor(1) as thread, cluster.connect("b").lock("job"):
         call = thread.submit(locks.once_per, "job", HOUR, id)

@@ -31,6 +31,7 @@ def begin_long_run(stage, uid=ROOT, period=0):
 
 
 @AT_MOST_ONCE
+@pytest.mark.long(except_every=2)
 def test_a_job_does_not_run_again_after_a_power_cut(stage, at_most_once):
     assert stage.once(offer(at_most_once=at_most_once)) is True
     stage.power_cut(2, 3)

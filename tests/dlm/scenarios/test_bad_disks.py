@@ -144,6 +144,7 @@ def test_votes_change_only_after_the_repair(cluster, disks):
 
 
 @pytest.mark.parametrize("way_out", ["start", "override"])
+@pytest.mark.long(except_every=2)
 def test_a_majority_with_too_few_copies_waits_for_the_third_node_or_an_operator(cluster, disks, way_out):
     """Only a and b have the newest number. Then b loses its copy, and a stays away."""
     disks.spoil("c")

@@ -65,6 +65,7 @@ def test_c1_a_blip_of_all_links_with_traffic() -> None:
 
 
 @pytest.mark.parametrize("seed", range(3))
+@pytest.mark.long(except_every=3)
 def test_c2_two_claims_behind_a_lost_message(seed: int) -> None:
     """Five nodes; a message of 5 reaches nobody, then 1 and 3 claim the same name. Each part delivers only its own
     claim behind the hole. None of them may be told that it has the lock, and when all meet one of them gets it.
@@ -193,6 +194,7 @@ def stop_with_a_publication_in_its_queue(stage: Stage) -> tuple[Handle, Operatio
     return held, operation
 
 
+@pytest.mark.long
 def test_c10_an_old_publication_comes_out_in_a_later_view() -> None:
     """The stopped owner is excluded, its lock goes to another; when it is back and its queue drains, the
     publication of its former life must not overwrite what has become of the name.
@@ -230,6 +232,7 @@ def breaks_off(stage: Stage, pair: tuple[int, int]) -> tuple[SimNode, SimNode]:
 
 
 @pytest.mark.parametrize("times", [1, 2])
+@pytest.mark.long(except_every=2)
 def test_c11_the_token_is_lost_between_recovered_and_installed(times: int) -> None:
     """1's lock request is received by nobody else; 2 and 3 try the same lock. They begin a ring: one of them
     reaches the end of recovery, in which its own try would be granted, the other breaks off – once or twice –,

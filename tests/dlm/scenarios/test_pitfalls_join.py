@@ -75,6 +75,7 @@ def test_e1_writers_at_full_rate_during_a_join(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(3))
+@pytest.mark.long(except_every=3)
 def test_e1_the_donor_dies_and_comes_back_during_a_join(seed: int) -> None:
     """Another one begins again, with the table as it was at the next view: parts of two tables are never mixed."""
     stage, writers = full_of_names(seed)

@@ -54,6 +54,7 @@ def test_a1_a_cancel_right_after_a_claim(moment: int) -> None:
 
 
 @pytest.mark.parametrize("again", [False, True])
+@pytest.mark.long(except_every=2)
 def test_a2_a_name_is_given_back_while_a_stranger_asks_for_it(again: bool) -> None:
     """The stranger's request comes first or last in the order, and the owner's own client may want it too: nobody's
     request is lost with the name.
@@ -74,6 +75,7 @@ def test_a2_a_name_is_given_back_while_a_stranger_asks_for_it(again: bool) -> No
 
 
 @pytest.mark.parametrize("stranger", [False, True])
+@pytest.mark.long(except_every=2)
 def test_a3_a_release_while_the_name_is_yielded(stranger: bool) -> None:
     """One holds and one waits at the owner, which yields the name; the release is ordered before that, after it, or
     after a stranger's request. What is published is what there is at that delivery: no holder who has gone.
@@ -92,6 +94,7 @@ def test_a3_a_release_while_the_name_is_yielded(stranger: bool) -> None:
 
 
 @pytest.mark.parametrize("who", ["the stranger", "who waits at the owner", "the holder"])
+@pytest.mark.long(except_every=3)
 def test_a4_a_client_dies_while_a_name_changes_hands(who: str) -> None:
     """Its end is ordered like everything else about the name, and comes after the publication: it leaves the queue,
     wherever it stands by then.

@@ -23,6 +23,7 @@ def primary(stage: Stage, *nodes: int) -> bool:
 
 
 @pytest.mark.parametrize("shared", [False, True])
+@pytest.mark.long(except_every=2)
 def test_d1_killed_right_after_a_grant_that_nobody_else_has_seen(shared: bool) -> None:
     """The daemon dies, its client lives on, and counts on a lock that no survivor has heard of: so no grant is told
     before its lease must have run out (the simulator's rule GRANT-Q2 watches).
@@ -49,6 +50,7 @@ def test_d1_killed_right_after_a_grant_that_nobody_else_has_seen(shared: bool) -
 
 
 @pytest.mark.parametrize("late", [1.0, 2.0])
+@pytest.mark.long(except_every=2)
 def test_d2_a_token_that_lies_in_a_buffer_for_two_leases(late: float) -> None:
     """It is sent to 1 and not taken before 2 and 3 have left that ring and given 1's lock away. What 1 makes of it
     then counts from before it was sent, not from its reception.

@@ -118,6 +118,7 @@ def test_threads(resource: dlm.FencedResource) -> None:
 
 
 @pytest.mark.parametrize("method", ["fork", "spawn"])
+@pytest.mark.long(except_every=2)
 def test_processes(tmp_path: Path, method: str) -> None:
     resource = dlm.FencedResource(tmp_path / "r")
     resource.write(1, b"")

@@ -116,6 +116,7 @@ def test_the_eviction_of_a_healthy_node_is_noticed():
 
 
 @pytest.mark.parametrize("resend_after", [0, 50_000], ids=["udp", "tcp"])
+@pytest.mark.long(except_every=2)
 def test_a_short_outage_evicts_no_node(resend_after):
     cluster = Watched()
     cluster.network.ports.resend_after = resend_after
@@ -216,6 +217,7 @@ def test_planned_restarts_lead_to_no_probation():
         assert cluster[3].view.nodes == (1, 2, 3)
 
 
+@pytest.mark.long
 def test_random_runs_apply_the_rule_beside_sick_hosts():
     plans = islice((plan for plan in map(draw_plan, count(1)) if plan.ring.sick_interval), 10)
     assert any(run_plan(plan).counted[f"{BESIDE_SICK} (ms)"] for plan in plans)

@@ -115,6 +115,7 @@ def true_history(seed: int, steps: int = 60) -> Notes:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.long
 def test_what_a_lock_does_is_good(seed: int) -> None:
     for part in range(5):
         verdict = judge(read(true_history(seed * 100 + part)))

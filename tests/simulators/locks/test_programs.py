@@ -188,6 +188,7 @@ def busy(seed: int, stress: Any = CALM) -> tuple[str, Counter[str]]:
     return result.trace.hash, plugin.programs.met
 
 
+@pytest.mark.long
 def test_a_seed_replays_exactly_whenever_garbage_is_collected(monkeypatch) -> None:
     # The simulator's own threshold, and that of the test run, can be too high for a single collection in this run.
     monkeypatch.setitem(run.__globals__, "_SELDOM", 0)

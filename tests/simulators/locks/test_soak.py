@@ -105,6 +105,7 @@ def test_folders_are_not_mixed_up(folder, capsys):
     assert len(capsys.readouterr().err.splitlines()) == 2
 
 
+@pytest.mark.long
 def test_the_search_of_a_long_history_takes_linear_memory():
     def peak(count):
         calls = [Call(2 * n, 2 * n + 1, n) for n in range(count)]

@@ -26,11 +26,13 @@ from tests.lab.ring.simulator.cluster import SimCluster
 from vsync.testing.evs_views import Violation
 
 
+@pytest.mark.long
 def test_locks_are_granted_in_these_runs() -> None:
     assert sum(run_seed(seed).granted for seed in range(1, 6)) > 50
 
 
 @pytest.mark.parametrize("times", [0, 2])
+@pytest.mark.long
 def test_a_report_that_is_missing_or_doubled_breaks_a_rule(monkeypatch: pytest.MonkeyPatch, times: int) -> None:
     deliver = Observer._deliver
     monkeypatch.setattr(Observer, "_deliver", lambda *args: [deliver(*args) for _ in range(times)])
@@ -91,6 +93,7 @@ def test_a_node_that_has_not_heard_of_its_failure_may_convert_its_own_lock() -> 
         rules.answered(3, 2, 1, True, {"mode": EX})
 
 
+@pytest.mark.long
 def test_a_seed_repeats_itself() -> None:
     assert run_seed(3).trace == run_seed(3).trace
 
@@ -132,6 +135,7 @@ def test_300_seeds_reach_nearly_all_statements() -> None:
     assert len(left) <= (1 - coverage.GOAL) * count, "python -m tests.sim coverage prints what is left"
 
 
+@pytest.mark.long
 def test_coverage_counts_each_file_of_its_packages() -> None:
     files = {Path(file).name for file, _ in coverage.statements()}
     assert {"table.py", "resource.py", "replies.py", "lease.py"} <= files

@@ -2,6 +2,8 @@
 
 import re
 
+import pytest
+
 from tests.effort import ROOT
 from tests.lab.ring.autopilot.mutants import MUTANTS
 from tests.lab.ring.autopilot.plan import Plan
@@ -20,6 +22,7 @@ def test_no_routine_begins_while_a_removed_node_is_still_running():
     assert (outcome.text, outcome.met["replace_hosts"]) == ("", 0)
 
 
+@pytest.mark.long
 def test_a_replaced_host_does_not_stay_on_because_of_an_earlier_order_to_start():
     (rollout,) = (each for each in MUTANTS if each.name == "a newcomer is ready before the handover")
     assert run_seed(rollout.plan(26)).text == ""

@@ -55,6 +55,7 @@ class Saboteur(Plugin):
 
 
 class TestCommandLine:
+    @pytest.mark.long
     def test_a_good_seed(self, capsys: pytest.CaptureFixture[str]) -> None:
         assert main(["--seed", "2", "--nodes", "3"], "tests.sim ring", lambda seed: ()) == 0
         out = capsys.readouterr().out.splitlines()
@@ -99,6 +100,7 @@ def nodes(cluster: SimCluster, node: int) -> tuple[int, ...]:
 class TestSimCluster:
     """How users test with it."""
 
+    @pytest.mark.long
     def test_a_partition_and_its_end(self) -> None:
         with SimCluster(n=5, seed=7) as cluster:
             cluster.settle()

@@ -106,6 +106,7 @@ def test_views_that_were_never_in_force_link_two_primary_views():
         play(first, (31, (1, 3), 20, (1, 3), False), last)
 
 
+@pytest.mark.long
 def test_the_traffic_leaves_no_more_messages_than_flow_control_can_deliver_in_time():
     """With three messages per visit, a healthy ring needed longer for its backlog than EVS-E26 allows."""
     options = replace(quiet(1, 3, scaled(0.1)), messages_per_visit=3, send_interval=100)
@@ -235,10 +236,12 @@ def test_the_token_timeout_also_counts_in_a_ring_without_a_roll_call():
     check_that_the_last_messages_follow_the_view_change(heal_just_before_the_view_change(policy="none"))
 
 
+@pytest.mark.long
 def test_a_ring_is_not_calm_while_the_stalls_of_a_member_are_about_to_add_up():
     check_that_the_last_messages_follow_the_view_change(heal_just_before_the_view_change((0.4, 0.4, 0.4)))
 
 
+@pytest.mark.long
 def test_a_ring_is_not_calm_while_old_grades_can_exclude_a_member():
     """The token moves again, but the next short delay would fail the member that has missed the calls."""
 

@@ -296,6 +296,7 @@ def test_a_message_beside_the_table_does_not_overtake_the_operations_that_have_g
     assert not node.questions.unsent
 
 
+@pytest.mark.long
 def test_a_resting_token_does_not_let_a_flood_of_releases_through():
     cores, count = SlowCores(), 4 * limits.MESSAGES
     cores.until_answered(cores.locks(GREEDY, count))

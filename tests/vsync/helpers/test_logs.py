@@ -7,6 +7,7 @@ import re
 import subprocess
 import sys
 
+import pytest
 import structlog
 from structlog.stdlib import ExtraAdder, ProcessorFormatter
 
@@ -34,6 +35,7 @@ def program(lines):
     return subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=pipe, text=True)
 
 
+@pytest.mark.long
 def test_nobody_waits_for_the_reader_of_the_log():
     with program(20_000) as process:
         assert process.stdout.readline() == "still here\n"

@@ -62,6 +62,7 @@ def test_the_remedies_that_are_the_same_everywhere():
 
 
 @pytest.mark.parametrize("has_systemd", [False, True])
+@pytest.mark.long(except_every=2)
 def test_the_messages_of_clients(tmp_path, has_systemd):
     command = [sys.executable, "-c", CLIENT_MESSAGES, "./s", str(has_systemd)]
     lines = subprocess.check_output(command, cwd=tmp_path, text=True).splitlines()

@@ -237,6 +237,7 @@ class TestOverlap:
         lone=st.booleans(),
         low=st.booleans(),
     )
+    @pytest.mark.long
     def test_as_by_trying_all_sets(
         self, votes: list[int], kind: str, node: int, given: int, lone: bool, low: bool
     ) -> None:

@@ -44,6 +44,7 @@ def much_before() -> list[list[int]]:
     return [[number] for number in range(500_000)]
 
 
+@pytest.mark.long
 def test_a_full_collection_comes_often_enough_to_be_short(much_before: object, spared: object) -> None:
     looked: list[int] = []
 

@@ -41,6 +41,7 @@ def test_any_path_of_a_larger_cluster(nodes):
 
 
 @pytest.mark.parametrize("nodes", [3, 5])
+@pytest.mark.long(except_every=2)
 def test_the_node_comes_back_when_the_other_end_dies(nodes):
     cluster = broken(nodes, *both(1, nodes))
     cluster.advance(5)
@@ -50,6 +51,7 @@ def test_the_node_comes_back_when_the_other_end_dies(nodes):
     assert primary(cluster) == list(range(2, nodes + 1))
 
 
+@pytest.mark.long
 def test_another_node_joins_meanwhile():
     cluster = broken(5, *both(1, 5))
     cluster.crash(3)
@@ -93,6 +95,7 @@ def test_a_member_gets_a_resting_token_from_one_that_does_not_hear_it(nodes, pat
         cluster.advance(0.03)
 
 
+@pytest.mark.long
 def test_members_that_wait_for_the_commit_token_are_not_taken_for_deaf():
     """They had sent their last JOIN before they heard each other. Four nodes fell into two pairs without quorum."""
     for seed in range(12):
@@ -114,6 +117,7 @@ def test_the_two_ends_of_a_path_do_not_drive_each_other_out():
 
 
 @pytest.mark.parametrize("paths", [[(5, 1)], [(1, 5)], both(1, 5)], ids=str)
+@pytest.mark.long(except_every=3)
 def test_a_ring_takes_one_of_two_nodes_that_do_not_hear_each_other(paths):
     cluster = broken(5)
     cluster.partition({2, 3, 4})

@@ -158,6 +158,7 @@ def test_07_an_old_commit_token_is_not_accepted_after_a_failed_recovery() -> Non
 
 
 @pytest.mark.parametrize("times", [1, 2, 5])
+@pytest.mark.long(except_every=3)
 def test_08_09_recoveries_may_fail_any_number_of_times(times: int) -> None:
     """corosync ef05817c, 107ef199: the old ring's state was saved at each commit, or not restored; losses.
 
@@ -210,6 +211,7 @@ def test_11_recovery_of_thousands_of_packets_with_holes() -> None:
 
 
 @pytest.mark.parametrize("holders", [(1,), (2,), (3,), (1, 3), (2, 3), (1, 2)])
+@pytest.mark.long(except_every=3)
 def test_12_13_whoever_has_the_packets_gives_them_to_all(holders: tuple[int, ...]) -> None:
     """corosync b4367e60, be835fb3, 6df910fb: recovery ended early or never, or skipped what was due."""
     world = World(4, packet_bytes=100).together()

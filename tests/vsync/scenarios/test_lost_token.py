@@ -61,6 +61,7 @@ def test_a_slow_ring_learns_its_pace():
 
 
 @pytest.mark.parametrize("seed", [1, 2, 3])
+@pytest.mark.long(except_every=3)
 def test_an_idle_ring_outlasts_a_fifth_of_lost_datagrams(seed):
     cluster = broken(4, seed=seed, policy=WITHOUT_ROLL_CALL)
     cluster.network.lose(3, 0.2)

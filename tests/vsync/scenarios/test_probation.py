@@ -25,6 +25,7 @@ def on_probation():
     return cluster
 
 
+@pytest.mark.long
 def test_the_probation_begins_with_the_second_failure_and_grows():
     cluster = running(3)
     flap(cluster, 3)
@@ -222,6 +223,7 @@ def test_a_node_returns_although_only_one_member_has_seen_it_fail():
 
 
 @pytest.mark.parametrize(("flapping", "other"), [(4, 5), (1, 2), (5, 1)])
+@pytest.mark.long(except_every=3)
 def test_a_node_on_probation_does_not_return_with_the_other_node_of_its_ring(flapping, other):
     cluster = running(5)
     healthy = sorted({1, 2, 3, 4, 5} - {flapping, other})

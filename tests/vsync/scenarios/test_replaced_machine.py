@@ -139,6 +139,7 @@ def test_a_host_that_was_replaced_before_its_first_start_learns_that_and_forms_n
 
 
 @pytest.mark.parametrize("has_heard_of_removal", [False, True])
+@pytest.mark.long(except_every=2)
 def test_a_joined_disk_that_is_added_again_after_an_override_completes_the_list(has_heard_of_removal):
     """It ends the override and has no vote yet, so the view is primary only because all nodes are present."""
     cluster = Cluster(3)

@@ -62,6 +62,7 @@ def test_a_primary_ring_gives_up_no_member_for_a_larger_one():
 
 
 @pytest.mark.parametrize("end", ["crash", "leave"])
+@pytest.mark.long(except_every=2)
 def test_a_node_that_is_kept_out_takes_no_place_when_another_member_ends(end):
     with SimCluster(5, 1) as cluster:
         members = without(cluster, 1)

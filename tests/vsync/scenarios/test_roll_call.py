@@ -77,6 +77,7 @@ def test_short_pauses_add_up():
     assert (2, 3) in [view.nodes for view in cluster[2].recorder.views]
 
 
+@pytest.mark.long
 def test_hosts_that_all_pause_in_turn_stay_together():
     cluster = running(3)
     for turn in range(30):
@@ -85,6 +86,7 @@ def test_hosts_that_all_pause_in_turn_stay_together():
     assert stayed_together(cluster, [1, 2, 3])
 
 
+@pytest.mark.long
 def test_a_lossy_host_with_the_lowest_id_displaces_no_healthy_one():
     for seed in range(1, 4):
         cluster = running(5, seed, FAST)

@@ -20,6 +20,7 @@ def after_a_death(nodes, write_ms):
 
 
 @pytest.mark.parametrize(("nodes", "write_ms"), [(3, 100), (9, 50), pytest.param(16, 50, marks=pytest.mark.long)])
+@pytest.mark.long(except_every=2)
 def test_more_members_get_more_time(nodes, write_ms):
     cluster = after_a_death(nodes, write_ms)
     cluster.settle(within=2)

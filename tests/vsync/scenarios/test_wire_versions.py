@@ -62,6 +62,7 @@ def test_a_rolling_upgrade_works_after_the_spoken_version_has_risen(keep, monkey
 
 
 @pytest.mark.parametrize("old", [Unnamed, TooOld, Older])
+@pytest.mark.long(except_every=3)
 def test_a_node_that_is_too_old_is_refused_with_advice(old):
     cores = dict.fromkeys((1, 2, 3), Core)
     with cluster_of(cores) as cluster:

@@ -16,6 +16,7 @@ from vsync.transport.cluster_key import create_key_file
 
 @pytest.mark.parametrize("links", [1, 8])
 @pytest.mark.parametrize("kind", ["zmq", "udp"])
+@pytest.mark.long(except_every=3)
 def test_three_nodes_with_a_key_form_one_view(kind: str, links: int) -> None:
     ports = free_ports(3)
     peers = tuple(

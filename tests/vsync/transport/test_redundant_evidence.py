@@ -23,6 +23,7 @@ def opened(kind: str, node: int, *addresses: tuple[int, ...], listen: tuple[int,
 
 
 @pytest.mark.parametrize("kind", ["zmq", "udp"])
+@pytest.mark.long(except_every=2)
 def test_a_dead_peer_is_told_once_with_its_address(kind: str) -> None:
     one, two = free_ports(2)
     a, b = (opened(kind, n, (one,), (two,)) for n in (1, 2))

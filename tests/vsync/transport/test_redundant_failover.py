@@ -55,6 +55,7 @@ def pair(request: pytest.FixtureRequest) -> Iterator[Pair]:
         yield pair
 
 
+@pytest.mark.long(except_every=2)
 def test_no_frame_is_lost_for_good_or_late(pair: Pair) -> None:
     """A frame every 20 ms; link 0 goes silent in both directions. Each arrives, in a small multiple of the time
     after which an answer is missed – which is that large only because the machine may be busy.

@@ -105,6 +105,7 @@ def test_a_node_moves_and_comes_back(net: Net) -> None:
 
 
 @pytest.mark.parametrize("step", [1000, -1000], ids=["younger", "older"])
+@pytest.mark.long(except_every=3)
 def test_another_machine_with_a_members_id_is_heard_and_does_not_silence_the_member(net: Net, step: int) -> None:
     first, second, third = free_ports(3)
     one, two, former = net.peer(1, first), net.peer(2, second), net.peer(2, third)

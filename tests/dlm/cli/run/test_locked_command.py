@@ -69,6 +69,7 @@ def pid_in(path: Path) -> int:
 
 
 @pytest.mark.parametrize("code", [0, 1, 75, 255])
+@pytest.mark.long(except_every=3)
 def test_the_exit_code_is_passed_on(runs: Runs, code: int) -> None:
     assert runs.run("job", "--", SHELL, "-c", f"exit {code}")[0] == code
 
@@ -216,6 +217,7 @@ def test_no_fork_is_refused_in_process_1(monkeypatch: pytest.MonkeyPatch) -> Non
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGUSR1])
+@pytest.mark.long(except_every=3)
 def test_signals_are_passed_on(runs: Runs, number: signal.Signals) -> None:
     name = number.name.removeprefix("SIG")
     script = f"trap 'echo got; exit 7' {name}; echo $$ >pid; while :; do sleep 0.01; done"
@@ -283,6 +285,7 @@ ESCAPES = "(env -i setsid sh -c 'echo $$ >pid; exec sleep 100' >&- 2>&- &); read
 
 
 @pytest.mark.parametrize("end", ["loss", "loss with time", "killed runner", "killed guard"])
+@pytest.mark.long(except_every=3)
 def test_an_orphan_in_another_session_ends_before_the_lock_can_go(runs: Runs, end: str) -> None:
     lose, options = runs.path("lose"), ["--kill-after", "30"] * (end == "loss with time")
     process = runs.start(*options, "job", "--", SHELL, "-c", ESCAPES, LOSE=str(lose))
@@ -534,6 +537,7 @@ def test_with_exit_code_0_for_a_conflict_another_holder_causes_no_output(runs: R
 
 @pytest.mark.parametrize("form", ["--close", "--no-fork"])
 @pytest.mark.parametrize("last", [3, 1100])
+@pytest.mark.long(except_every=3)
 def test_the_command_inherits_the_descriptors_of_the_caller(form: str, last: int) -> None:
     script = f'ulimit -n 2000; for n in $(seq 3 {last}); do eval "exec $n</dev/null"; done; "$@" <(echo ok)'
     command = ["bash", "-c", script, "-", sys.executable, str(PROGRAM), form, "job", "cat", f"/dev/fd/{last}"]

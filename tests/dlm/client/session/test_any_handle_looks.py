@@ -57,6 +57,7 @@ def pass_time(channel, has_happened):
 
 
 @pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.long(except_every=3)
 def test_a_block_that_has_stopped_raises_although_another_thread_has_seen_the_return(dlm_cluster, kind):
     def work():
         with KINDS[kind](dlm.connect()) as held:
@@ -69,6 +70,7 @@ def test_a_block_that_has_stopped_raises_although_another_thread_has_seen_the_re
 
 
 @pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.long(except_every=3)
 def test_every_kind_of_handle_can_wait_out_a_suspension(dlm_cluster, kind):
     with KINDS[kind](dlm.connect()) as held:
         assert not held.suspended
@@ -135,6 +137,7 @@ def test_the_block_of_a_client_releases_a_lock_that_has_had_an_inner_block(locks
 
 
 @pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.long(except_every=3)
 def test_a_release_raises_after_the_work_has_stopped(dlm_cluster, kind):
     lock = KINDS[kind](dlm.connect())
     held = lock if kind == "term" else lock.acquire()

@@ -46,6 +46,7 @@ def client(dlm_cluster):
 
 
 @pytest.mark.parametrize("way", WAYS)
+@pytest.mark.long(except_every=3)
 def test_on_lost_may_have_no_parameters(client, way):
     stop = threading.Event()
     held = WAYS[way](client, stop.set)
@@ -54,6 +55,7 @@ def test_on_lost_may_have_no_parameters(client, way):
 
 
 @pytest.mark.parametrize("way", WAYS)
+@pytest.mark.long(except_every=3)
 def test_on_lost_may_cancel_a_task(dlm_cluster, way):
     async def main():
         work = asyncio.create_task(asyncio.Event().wait())
@@ -157,6 +159,7 @@ def test_the_callbacks_of_a_lockspace_may_have_no_parameters(channel, locks):
         (generator, "generator function"),
     ],
 )
+@pytest.mark.long(except_every=3)
 def test_a_callback_that_cannot_work_is_refused_when_the_lock_is_requested(client, callback, cause):
     for way in WAYS.values():
         with pytest.raises(TypeError, match=f"on_lost.*{cause}"):

@@ -62,6 +62,7 @@ def logged(caplog):
 
 
 @pytest.mark.parametrize("timeout", [None, 0])
+@pytest.mark.long(except_every=2)
 def test_tasks_that_wait_for_a_local_daemon_log_why_once(tmp_path, caplog, timeout):
     locks, clock = dlm.AsyncClient(tmp_path / "absent", patience=math.inf), VirtualTime()
     locks._connection.clock_us = lambda: int(clock.now * 1e6)

@@ -156,6 +156,7 @@ def test_tries_and_queries_wait_for_a_planned_restart(tmp_path, start, query):
 
 
 @pytest.mark.parametrize("patience", [None, 1, math.inf])
+@pytest.mark.long(except_every=3)
 def test_queries_of_recipes_fail_without_a_quorum(cluster, patience):
     locks = cluster.connect("a", patience=patience)
     with locks.counter("c") as counter:

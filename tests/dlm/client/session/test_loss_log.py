@@ -45,6 +45,7 @@ def test_a_loss_is_logged_once_with_the_text_of_its_exception(stage, caplog, kee
 
 @pytest.mark.parametrize("keep", [False, True])
 @pytest.mark.parametrize("end", [KeepStage.crash, KeepStage.stop])
+@pytest.mark.long(except_every=3)
 def test_many_locks_without_handles_make_a_few_lines(stage, caplog, keep, end):
     holder = stage.program(1)
 

@@ -97,6 +97,7 @@ REQUESTS = {
 
 
 @pytest.mark.parametrize("kind", REQUESTS)
+@pytest.mark.long(except_every=3)
 def test_a_long_wait_is_logged_once_with_the_holder(stage, caplog, kind):
     holder, waiter = stage.program(1), stage.program(2)
     held = stage.call(holder, lambda: REQUESTS[kind](holder.client))

@@ -184,6 +184,7 @@ def test_holders_and_candidates_retain_their_sessions_while_a_majority_stalls(st
 
 
 @pytest.mark.parametrize("fault", ["hangs", "minority", "cable"])
+@pytest.mark.long(except_every=3)
 def test_a_resting_holder_and_a_waiter_leave_a_failed_node(fault):
     stage = KeepStage()
     holder, held = stage.holder()

@@ -20,6 +20,7 @@ def share_of_lists(asked: int, cost: int) -> float:
 
 
 @pytest.mark.parametrize("asked", [1, 2], ids=["own clients", "another node"])
+@pytest.mark.long(except_every=2)
 def test_lists_leave_a_slow_node_most_of_its_time(asked: int) -> None:
     assert share_of_lists(asked, cost=500) < 0.33
 

@@ -189,6 +189,7 @@ def test_a_list_asks_all_masters_at_once_and_only_the_asking_node_reads_their_an
     assert {row for each in read if each.kind == Kind.ANSWER for _, row, _ in each.body[4]} == {None}
 
 
+@pytest.mark.long
 def test_a_long_list_takes_few_questions_and_few_bytes_if_the_asker_can_inflate(bus, monkeypatch):
     for number in range(700):
         bus.lock(min(number % 5 + 1, 3), b"%03d" % number)

@@ -31,6 +31,7 @@ def test_a_lock_outlives_the_crash_of_its_node(remote: bool) -> None:
 
 
 @pytest.mark.parametrize("remote", [True, False])
+@pytest.mark.long(except_every=2)
 def test_a_lock_outlives_a_restart_of_all_nodes_in_turn(remote: bool) -> None:
     stage = KeepStage()
     holder, held = stage.holder(remote, keep=None)

@@ -75,6 +75,7 @@ def test_contended_at_home_for_long_becomes_shared() -> None:
 
 @pytest.mark.parametrize("steps", range(8))
 @pytest.mark.parametrize("what", ["cancel", "close", "release", "time"])
+@pytest.mark.long(except_every=3)
 def test_anything_while_names_change_hands(steps: int, what: str) -> None:
     """The owner's waiting multi-lock is half published when its client withdraws, dies, or may be served."""
     bus = Bus()

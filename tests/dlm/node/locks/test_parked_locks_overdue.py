@@ -258,6 +258,7 @@ def test_a_try_still_fails_for_another_holder_and_names_only_that_one(kind):
         (NL, NL, False),
     ],
 )
+@pytest.mark.long(except_every=3)
 def test_a_reader_yields_only_to_a_conflicting_request_and_other_locks_to_any(held, asked, stays):
     stage = stable_stage()
     overdue_lock(stage, held)

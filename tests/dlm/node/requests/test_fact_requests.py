@@ -29,6 +29,7 @@ def runs(stage, node, period=0, name="r", remote=False, uid=0):
 
 @pytest.mark.parametrize("how", ["stop", "crash"])
 @pytest.mark.parametrize("keep_s", [0, KEEP_S])
+@pytest.mark.long(except_every=3)
 def test_the_record_survives_a_restart_of_each_node_without_any_client(how, keep_s):
     stage = KeepStage(keep_s=keep_s)
     assert runs(stage, 1) is True
@@ -59,6 +60,7 @@ def test_after_a_crash_a_waiter_takes_over_and_the_previous_record_still_counts(
 
 
 @pytest.mark.parametrize("remote", [False, True])
+@pytest.mark.long(except_every=2)
 def test_a_job_that_finishes_while_its_daemon_restarts_is_recorded(remote):
     stage = KeepStage()
     first = begin(stage, stage.program(1, remote), work_s=2 * LEASE_S)

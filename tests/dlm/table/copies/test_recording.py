@@ -300,6 +300,7 @@ class TestPace:
         assert not any(name.resource and 2 in name.resource.locks_per_node for name in bus[1].table.names.values())
 
     @pytest.mark.parametrize("end", ["close", "life", "end"])
+    @pytest.mark.long(except_every=3)
     def test_it_may_end_before_the_table_is_there(self, end: str) -> None:
         bus = self.populated()
         bus.call(1, "record")

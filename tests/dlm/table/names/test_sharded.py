@@ -105,6 +105,7 @@ def largest(bus: crowded.Crowded) -> int:
 
 
 @pytest.mark.parametrize("shared", [False, True])
+@pytest.mark.long(except_every=2)
 def test_no_dictionary_has_all_names_locks_or_orphans(shared: bool) -> None:
     bus = crowded.Crowded(LOCKS, shared, persistent=True)
     assert largest(bus) < LOCKS / 3

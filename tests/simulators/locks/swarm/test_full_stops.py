@@ -21,6 +21,7 @@ def test_the_ordinary_swarm_draws_full_stops():
     assert any(draw_plan(seed).full_stop for seed in range(1, 301))
 
 
+@pytest.mark.long
 def test_a_seed_repeats_itself():
     assert run_full_stop(3).trace == run_full_stop(3).trace
 

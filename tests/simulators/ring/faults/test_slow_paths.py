@@ -11,6 +11,7 @@ from tests.lab.ring.simulator.run import run
 SLOW_US = 40_000
 
 
+@pytest.mark.long
 def test_only_slow_paths_are_suspended_and_the_view_stays():
     options = quiet(1, 3)
     result = run(replace(options, slow_udp=SLOW_US))

@@ -5,10 +5,13 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from itertools import pairwise
 
+import pytest
+
 from vsync.ipc.remote.key_changes import MAX_KEYS, certificate_of, new_pem
 from vsync.ipc.remote.tls import node_context
 
 
+@pytest.mark.long
 def test_other_threads_run_while_the_longest_key_list_is_loaded():
     certificates = [ssl.PEM_cert_to_DER_cert(certificate_of(new_pem())) for _ in range(MAX_KEYS)]
 

@@ -227,6 +227,7 @@ def test_the_token_moves_to_the_only_author():
     assert ring.holder() == author
 
 
+@pytest.mark.long
 def test_the_token_comes_to_rest_under_load_from_all_members():
     ring = Ring()
     for node in ring.cluster:

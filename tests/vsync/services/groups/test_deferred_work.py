@@ -56,6 +56,7 @@ def portions(port):
 
 
 @pytest.mark.parametrize("reason", ["nodedown", "nodeup", "procdown"])
+@pytest.mark.long(except_every=3)
 def test_what_concerns_all_groups_is_done_in_portions(bus, reason):
     one, two = bus.ports.values()
     if reason == "procdown":

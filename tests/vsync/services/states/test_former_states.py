@@ -81,6 +81,7 @@ def test_a_failed_first_start_does_not_forget_the_names_in_the_file_replicas(tmp
 
 
 @pytest.mark.parametrize("file", ["stores", "incarnation"])
+@pytest.mark.long(except_every=2)
 def test_the_loss_of_a_file_does_not_bring_back_the_names_in_the_file_replicas(tmp_path, file):
     with Nodes(tmp_path) as nodes:
         paths = [make_former(nodes, number) for number in (1, 2, 3)]

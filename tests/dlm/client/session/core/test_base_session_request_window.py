@@ -128,6 +128,7 @@ def test_a_try_that_was_never_sent_does_not_report_the_name_as_taken(attempt):
     assert type(call.result) is dlm.NotConnected
 
 
+@pytest.mark.long
 def test_waiters_do_not_count_as_excess_and_stand_in_the_queue_in_their_order():
     crowd, granted = Crowd(), []
     holder, held = crowd.stage.holder(remote=False, keep=None, node=2)
@@ -237,6 +238,7 @@ def test_a_window_needs_no_new_thread(three, name, monkeypatch):
 
 
 @pytest.mark.parametrize("timeout", [0, 0.2])
+@pytest.mark.long(except_every=2)
 def test_a_crowd_gets_the_same_error_as_a_single_call_when_the_quorum_is_lost(timeout):
     errors = []
     for size in (1, CROWD):

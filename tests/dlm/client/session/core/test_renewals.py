@@ -40,6 +40,7 @@ def moves_to(stage, holder, node):
 @local_and_remote
 @pytest.mark.parametrize("keep", [None, True])
 @pytest.mark.parametrize("paused", [False, True], ids=["hung", "paused"])
+@pytest.mark.long(except_every=3)
 def test_the_lock_passes_on_one_limit_after_the_last_renewal(remote, keep, paused):
     stage = KeepStage()
     holder, held, _ = limited(stage, remote, keep=keep)

@@ -9,6 +9,7 @@ from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
 
 
 @pytest.mark.parametrize(("remote", "keep"), [(False, True), (True, None), (False, 60)])
+@pytest.mark.long(except_every=3)
 def test_a_raised_keep_time_applies_to_locks_that_are_kept_already(remote, keep):
     stage = KeepStage()
     _, held = stage.holder(remote, keep=keep)

@@ -93,6 +93,7 @@ def test_the_library_is_not_ready_when_another_thread_reads_the_refusals_during_
 
 @STOPS
 @pytest.mark.parametrize("room", [1, 5])
+@pytest.mark.long(except_every=3)
 def test_a_restart_keeps_young_locks_whether_or_not_the_node_has_room_for_tickets(monkeypatch, room, stopping):
     monkeypatch.setattr(kept_locks, "MAX_TICKETS_PER_NODE", room)
     restart_loses_nothing(KeepStage(stable=True), stopping)

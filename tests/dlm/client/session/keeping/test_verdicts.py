@@ -38,6 +38,7 @@ from tests.mutation import fails_with, named, reverted
 
 @pytest.mark.parametrize("keep", [None, True])
 @pytest.mark.parametrize("fault", FAULTS)
+@pytest.mark.long(except_every=3)
 def test_a_lock_that_nobody_requests_continues_with_its_token(fault, keep):
     stage, program, held = holding(keep)
     fence, end = held.fence, fault(stage)
@@ -50,6 +51,7 @@ def test_a_lock_that_nobody_requests_continues_with_its_token(fault, keep):
 
 @pytest.mark.parametrize("keep", [None, True])
 @pytest.mark.parametrize("fault", [crash, stall, partition])
+@pytest.mark.long(except_every=3)
 def test_a_lock_that_a_rival_has_had_is_lost(fault, keep):
     stage, program, held = holding(keep)
     end = fault(stage)
@@ -345,6 +347,7 @@ def test_a_conversion_raises_at_the_suspension():
 
 
 @pytest.mark.parametrize("fault", [crash, stall])
+@pytest.mark.long(except_every=2)
 def test_a_program_that_saw_the_suspension_can_request_the_name_again(fault):
     stage = KeepStage(stable=True)
     program, handles = stage.program(1), []
@@ -454,6 +457,7 @@ def test_a_request_does_not_overtake_the_second_move_of_a_lock_that_it_gives_up(
 
 
 @pytest.mark.parametrize("request_again", [dlm.AsyncClient.acquire, dlm.AsyncClient.acquire_all])
+@pytest.mark.long(except_every=2)
 def test_a_request_during_a_second_fault_does_not_deadlock_with_the_lock_that_it_gives_up(request_again):
     """The release goes into a generation that is about to be evicted, but the request survives that."""
     stage = KeepStage(stable=True)
@@ -491,6 +495,7 @@ def test_another_task_does_not_take_a_lock_from_a_block_that_saw_its_suspension(
 
 
 @pytest.mark.parametrize("fault", [crash, stall])
+@pytest.mark.long(except_every=2)
 def test_a_lock_whose_check_has_raised_outside_a_block_blocks_nobody(fault):
     stage, _, held = holding()
     end = fault(stage)
@@ -574,6 +579,7 @@ def test_a_leader_ends_its_term_at_the_suspension_and_leads_again_without_waitin
 
 @pytest.mark.parametrize("fault", FAULTS)
 @pytest.mark.parametrize("ends", ["before", "while suspended"])
+@pytest.mark.long(except_every=3)
 def test_a_job_that_ends_during_a_fault_is_recorded(fault, ends):
     stage = KeepStage(stable=True)
     program, runs, is_done = stage.program(1), [], []
@@ -601,6 +607,7 @@ def test_a_job_that_ends_during_a_fault_is_recorded(fault, ends):
 
 
 @pytest.mark.parametrize("fault", FAULTS)
+@pytest.mark.long(except_every=3)
 def test_a_counter_continues_after_a_suspension(fault):
     stage = KeepStage(stable=True)
     program, is_over = stage.program(1), []
@@ -622,6 +629,7 @@ def test_a_counter_continues_after_a_suspension(fault):
 
 @pytest.mark.parametrize("keep", [None, True])
 @pytest.mark.parametrize("fault", [stall, partition])
+@pytest.mark.long(except_every=3)
 def test_an_addition_during_a_suspension_does_not_restart_the_counter(fault, keep):
     stage = KeepStage(stable=True)
     program, is_due = stage.program(1), []

@@ -39,6 +39,7 @@ from tests.mutation import fails_with, named
 
 @faults
 @pytest.mark.parametrize("look", LOOKS)
+@pytest.mark.long(except_every=3)
 def test_a_block_that_last_saw_its_lock_invalid_raises_although_the_lock_has_returned(look, fault):
     holder = Holder(in_block=True)
     holder.go_through(fault, LOOKS[look])
@@ -49,6 +50,7 @@ def test_a_block_that_last_saw_its_lock_invalid_raises_although_the_lock_has_ret
 
 
 @kinds
+@pytest.mark.long(except_every=3)
 def test_a_block_that_last_saw_its_lock_invalid_does_not_wait_for_the_verdict(kind):
     holder = Holder(kind, in_block=True)
     crash(holder.stage)
@@ -60,6 +62,7 @@ def test_a_block_that_last_saw_its_lock_invalid_does_not_wait_for_the_verdict(ki
 
 @kinds
 @pytest.mark.parametrize("look", [LOOKS["valid"], LOOKS["suspended"], LOOKS["lost"], lambda held: held.check()])
+@pytest.mark.long(except_every=3)
 def test_a_block_that_has_seen_its_lock_invalid_raises_although_it_has_seen_it_return(kind, look):
     holder = Holder(kind, in_block=True)
     holder.go_through(crash)
@@ -71,6 +74,7 @@ def test_a_block_that_has_seen_its_lock_invalid_raises_although_it_has_seen_it_r
 @kinds
 @pytest.mark.parametrize("looker", ["acquirer", "other"])
 @pytest.mark.parametrize("waiter", [None, "acquirer", "other"])
+@pytest.mark.long(except_every=3)
 def test_a_release_after_an_invalid_look_raises_unless_a_wait_has_succeeded(kind, looker, waiter):
     holder = Holder(kind)
     holder.go_through(blip, task=getattr(holder, looker))
@@ -99,6 +103,7 @@ def test_a_description_undoes_no_doubt():
 
 
 @pytest.mark.parametrize("kind", ["lock", "all", "permit"])
+@pytest.mark.long(except_every=3)
 def test_a_release_by_a_callback_does_not_hide_the_interruption_from_the_block(kind):
     holder = Holder(kind, in_block=True)
     crash(holder.stage)
@@ -154,6 +159,7 @@ def test_the_block_of_a_barrier_that_has_stopped_raises():
 
 
 @kinds
+@pytest.mark.long(except_every=3)
 def test_a_wait_in_another_task_undoes_a_look_although_a_second_wait_has_timed_out(kind):
     holder = Holder(kind, in_block=True)
     end = crash(holder.stage)
@@ -203,6 +209,7 @@ CLEAN_UPS = {
 
 @pytest.mark.parametrize("mode", ["EX", "CW"])  # CW is neither stronger nor weaker than PR, but allows other work
 @pytest.mark.parametrize("in_block", [False, True])
+@pytest.mark.long(except_every=3)
 def test_a_conversion_to_a_stronger_mode_keeps_the_lock_but_undoes_no_doubt(in_block, mode):
     holder = Holder(in_block=in_block, lock=lambda client: client.lock("r", "PR"))
     holder.go_through(crash, lambda held: held.convert(mode) if in_block else held.valid)
@@ -214,6 +221,7 @@ def test_a_conversion_to_a_stronger_mode_keeps_the_lock_but_undoes_no_doubt(in_b
 
 
 @pytest.mark.parametrize("call", CLEAN_UPS)
+@pytest.mark.long(except_every=3)
 def test_a_clean_up_undoes_no_doubt_even_after_a_refusal(call):
     holder = Holder("reentrant", in_block=True)
     holder.go_through(crash, lambda _: CLEAN_UPS[call](holder))
@@ -222,6 +230,7 @@ def test_a_clean_up_undoes_no_doubt_even_after_a_refusal(call):
 
 
 @pytest.mark.parametrize("call", CLEAN_UPS)
+@pytest.mark.long(except_every=3)
 def test_a_stored_lock_is_forgotten_only_when_the_program_has_stopped_using_it(call):
     holder = Holder("reentrant")
     holder.go_through(crash)
@@ -255,6 +264,7 @@ def test_a_lock_is_not_forgotten_while_its_conversion_waits():
 
 @faults
 @pytest.mark.parametrize("ends", ["while suspended", "after the return"])
+@pytest.mark.long(except_every=3)
 def test_a_job_that_stops_at_a_suspension_is_not_recorded(fault, ends):
     stage = KeepStage(stable=True)
     program, runs = stage.program(1), []
@@ -284,6 +294,7 @@ def test_a_job_that_stops_at_a_suspension_is_not_recorded(fault, ends):
 # -- stored handles
 
 
+@pytest.mark.long
 def test_a_stored_handle_is_released_with_a_warning_90_s_after_its_return(monkeypatch, caplog):
     monkeypatch.undo()
     holder = Holder()
@@ -300,6 +311,7 @@ def test_a_stored_handle_is_released_with_a_warning_90_s_after_its_return(monkey
 
 @kinds
 @faults
+@pytest.mark.long(except_every=3)
 def test_every_kind_of_forgotten_handle_is_released(kind, fault):
     holder = Holder(kind)
     holder.go_through(fault)
@@ -323,6 +335,7 @@ def test_a_forgotten_lock_is_released_whether_it_is_kept_or_not(options):
 
 @kinds
 @pytest.mark.parametrize("task", ["acquirer", "other"])
+@pytest.mark.long(except_every=3)
 def test_a_stored_handle_stays_if_any_part_of_the_program_sees_it_valid_in_time(kind, task):
     holder = Holder(kind)
     holder.go_through(crash)
@@ -432,6 +445,7 @@ def drop(holder):
 
 @faults
 @pytest.mark.parametrize("kind", ["lock", "all", "permit"])
+@pytest.mark.long(except_every=3)
 def test_a_dropped_handle_that_was_last_seen_invalid_is_released(kind, fault):
     holder = Holder(kind)
     holder.go_through(fault)
@@ -479,6 +493,7 @@ def test_a_request_of_another_task_through_another_client_gives_no_lock_up():
 
 
 @pytest.mark.parametrize("who", ["a probe", "a block", "another cluster", "a forked child"])
+@pytest.mark.long(except_every=3)
 def test_no_other_request_through_another_client_gives_a_lock_up(who, monkeypatch):
     holder = Holder(in_block=who == "a block")
     holder.go_through(crash)
@@ -494,6 +509,7 @@ def test_no_other_request_through_another_client_gives_a_lock_up(who, monkeypatc
 
 
 @pytest.mark.parametrize("next_step", ["request", "drop", "store"])
+@pytest.mark.long(except_every=3)
 def test_a_multi_lock_that_was_seen_lost_blocks_nobody(next_step):
     holder = Holder("all")
     end = crash(holder.stage)

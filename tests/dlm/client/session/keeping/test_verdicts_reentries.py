@@ -31,6 +31,7 @@ def test_an_inner_block_that_has_stopped_raises_although_it_began_with_a_doubt(i
 
 @faults
 @pytest.mark.parametrize("has_returned", [False, True])
+@pytest.mark.long(except_every=3)
 def test_a_stored_lock_is_not_forgotten_during_an_inner_block(fault, has_returned):
     holder, inner = Holder("reentrant"), contextlib.AsyncExitStack()
     if has_returned:
@@ -77,6 +78,7 @@ def test_a_stored_lock_returns_after_check_has_raised_only_in_an_inner_block(is_
 
 
 @pytest.mark.parametrize("in_block", [False, True])
+@pytest.mark.long(except_every=2)
 def test_a_stored_lock_outlasts_a_crash_once_a_re_entry_has_succeeded_after_a_refused_one(in_block):
     holder, inner = Holder("reentrant"), contextlib.AsyncExitStack()
 
@@ -146,6 +148,7 @@ def test_no_other_task_enters_during_an_acquire_that_follows_the_return():
 
 
 @pytest.mark.parametrize("has_earlier_look", [False, True])
+@pytest.mark.long(except_every=2)
 def test_a_program_that_stops_during_an_inner_acquire_blocks_nobody(has_earlier_look):
     holder = Holder("reentrant")
     if has_earlier_look:

@@ -97,6 +97,7 @@ def test_a_block_never_closes_the_client_under_its_caller_or_another_thread(riva
     assert theirs._lost_reason == "session_closed"
 
 
+@pytest.mark.long
 def test_a_thousand_borrowing_blocks_leave_the_locks_of_other_threads_alone(rival):
     def borrow(number):
         with unpickled(original) as locks:
@@ -321,6 +322,7 @@ counts = pytest.mark.parametrize(
 
 @counts
 @pytest.mark.dlm(nodes=1)
+@pytest.mark.long
 def test_blocks_with_new_clients_leave_nothing_behind(rival, count):
     def use(number):
         with dlm.Client() as locks, locks.lock("x", timeout=30):

@@ -54,6 +54,7 @@ def release_by_force(stage, node):
 
 
 @pytest.mark.parametrize("released", [False, True])
+@pytest.mark.long(except_every=3)
 def test_a_newcomer_may_have_missed_a_forced_release(remote, released):
     stage = Three()
     stage.cluster.crash(2)

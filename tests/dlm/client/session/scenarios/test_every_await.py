@@ -90,6 +90,7 @@ async def awaited(work):
     "work", [block, acquire_and_release, lock_object, reentrant, multi_lock, semaphore, election, counter, barrier]
 )
 @in_loop
+@pytest.mark.long(except_every=3)
 async def test_22_a_cancellation_at_every_await(host, work, late):
     for number in itertools.count(1):
         locks, cancels = dlm.AsyncClient(host.address()), []  # connecting is cancelled as well

@@ -203,6 +203,7 @@ def test_a_slow_reader_does_not_end_a_lock_that_has_moved():
     search(Record.mark_lost, "remote acquire_kept: reset", "nothing")
 
 
+@pytest.mark.long
 def test_a_slow_reader_does_not_end_a_lock_that_has_moved_and_is_ordinary_again():
     search(Session.end_all, "local acquire: restart", "nothing")
 
@@ -211,6 +212,7 @@ def test_a_persistent_conversion_does_not_hang_if_it_overtakes_the_keeping_of_it
     search(Record.begin_keeping, "local acquire: drain", "persist")
 
 
+@pytest.mark.long
 def test_a_check_does_not_fail_because_a_whole_restart_overtakes_it():
     search(Record.check, "local acquire: check", "restart")
 
@@ -256,6 +258,7 @@ def test_the_next_poll_drops_a_released_lock_that_had_only_a_ticket():
     search(Batches.answered, "stable acquire linger: linger", "nothing")
 
 
+@pytest.mark.long
 def test_a_restart_is_expected_while_the_reader_ends_the_session():
     story, answers = "local acquire: restart", []
 
