@@ -221,6 +221,7 @@ def test_a_stalled_ring_still_takes_requests():
     assert list(cores.admission.waiting) == [GREEDY]
 
 
+@fails_with(named(MUTANTS, "overload: the token rests while requests wait for it"))
 def test_requests_that_have_gathered_without_a_quorum_leave_in_short_visits():
     cores = SlowCores()
     cores.is_cut = True
@@ -237,6 +238,7 @@ def test_requests_that_have_gathered_without_a_quorum_leave_in_short_visits():
     assert longest < 10 * LEAST
 
 
+@fails_with(named(MUTANTS, "overload: the node always offers the largest window"))
 def test_the_window_is_divided_only_in_an_overload():
     cores = SlowCores()
     assert cores.call(1, "node", "window") == {"requests": MOST_WINDOW}

@@ -12,6 +12,8 @@ from dlm.client.session.deadline import GRACE_S
 from dlm.client.session.flows import Cancellation
 from tests.dlm.client.session.scenarios.steps import Stepper, Strike, strike
 from tests.dlm.keeping import KeepStage
+from tests.lab.locks.swarm.overload.mutants import OF_OVERLOAD
+from tests.mutation import fails_with, named
 from tests.waiting import until
 from vsync.ipc.remote.pace import Step
 
@@ -119,6 +121,7 @@ def test_a_release_does_not_wait_for_unsent_requests():
     ],
     ids=["acquire", "try_lock", "semaphore", "all"],
 )
+@fails_with(named(OF_OVERLOAD, "overload: an unsent try counts as taken"))
 def test_a_try_that_was_never_sent_does_not_report_the_name_as_taken(attempt):
     crowd = Crowd(nodes=1)
     crowd.fill_window()
