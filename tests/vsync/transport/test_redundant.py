@@ -9,6 +9,7 @@ import pytest
 
 from tests.vsync.transport.networks import configuration, network, receive, settle, wait
 from tests.vsync.transport.ports import free_ports
+from tests.waiting import until
 from vsync.errors import ConfigError, TransportError
 from vsync.transport import Transport
 from vsync.transport.config import TransportConfig
@@ -64,9 +65,14 @@ def test_the_largest_packet_fits(pair: tuple[Transport, Transport]) -> None:
 
 
 def test_nothing_to_receive(pair: tuple[Transport, Transport]) -> None:
+    """Connections and probes of the links may still be arriving. They wake the transport, but are no frames."""
     a, _ = pair
-    assert a.receive() == []
-    assert not wait(a, 0)
+
+    def is_quiet() -> bool:
+        assert a.receive() == []
+        return not wait(a, 0)
+
+    until(is_quiet, "a transport that does not wake its loop")
 
 
 def test_a_batch_is_bounded_and_the_rest_stays_pollable(pair: tuple[Transport, Transport]) -> None:
