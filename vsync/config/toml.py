@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import re
 import tomllib
+import unicodedata
 from typing import Any
 
 from vsync.errors import ConfigError
@@ -48,13 +49,24 @@ def parse_toml(text: str) -> dict[str, Any]:
     try:
         tables = tomllib.loads(text)
     except tomllib.TOMLDecodeError as e:
-        raise ValueError(f"is not valid TOML: {e}") from e
+        raise ValueError(f"is not valid TOML: {e}{_invisible_character(text, str(e))}") from e
     except RecursionError:
         raise ValueError(_TOO_DEEP) from None
     except ValueError:  # more digits than Python converts
         raise ValueError(_TOO_LARGE) from None
     _check(tables, 0)
     return tables
+
+
+def _invisible_character(text: str, message: str) -> str:
+    """Name the character at the position of an error, if people cannot see it. The line may contain a secret."""
+    if (at := re.search(r"\(at line (\d+), column (\d+)\)$", message)) is None:
+        return ""
+    found = text.replace("\r\n", "\n").split("\n")[int(at[1]) - 1][int(at[2]) - 1 :][:1]
+    if found.isprintable() or found == "\t":
+        return ""
+    name = f"U+{ord(found):04X} {unicodedata.name(found, '')}".strip()
+    return f"; that position has the invisible character {name}, so delete it or replace it by a plain space"
 
 
 def _check(value: object, depth: int) -> None:

@@ -34,3 +34,21 @@ def test_a_deep_key_behind_them_is_refused_before_it_is_parsed(text: str, key: s
     """The key has no value, so the parser would give another reason."""
     with pytest.raises(ValueError, match="more than 32 deep"):
         parse_toml(f"{text}\n{key}")
+
+
+@pytest.mark.parametrize("line_end", ["\n", "\r\n"])
+@pytest.mark.parametrize(
+    ("line", "named"),
+    [
+        ('key =\u00a0"secret"', "U+00A0 NO-BREAK SPACE"),
+        ('\u200bkey = "secret"', "U+200B ZERO WIDTH SPACE"),
+        ('key = "secret"\x00', "U+0000"),
+        ('key = "secret" 3', None),
+        ("secret =", None),
+    ],
+)
+def test_a_syntax_error_names_an_invisible_character_but_quotes_nothing(line, named, line_end):
+    with pytest.raises(ValueError, match="line 2") as caught:
+        parse_toml(f"[cluster]{line_end}{line}{line_end}")
+    assert "secret" not in str(caught.value)
+    assert named in str(caught.value) if named else "U+" not in str(caught.value)
