@@ -18,6 +18,12 @@ from vsync.types.node_list import MAX_NODE, MAX_VOTES
 
 _Kind = Literal["add", "remove", "replace", "set"]
 
+_KEY_STAYS = (
+    "The cluster key on the removed host stays valid. If others may get its disk, run vsync keys rotate, or with "
+    "static configuration replace the key in the files. A host that has not yet learnt of its removal then never "
+    "does, so run vsync leave --force there."
+)
+
 
 class _Group(click.Group):
     """``vsync nodes`` alone lists them."""
@@ -99,10 +105,16 @@ def remove(url: str | None, as_json: bool, node: str, yes: bool) -> int:
 
     If the node's host still works, run "vsync leave" there instead. With static configuration, first set the node's
     votes to 0 and stop its daemon.
+
+    The cluster key on the node's disk stays valid. The command does not rotate it, because a removed node needs
+    the key to learn of its removal.
     """
     if not yes:
         click.confirm(f"Remove {as_word(node)} from the cluster?", abort=True, err=True)
-    return _change(url, as_json, "remove", node)
+    code = _change(url, as_json, "remove", node)
+    if code == 0 and not as_json:
+        say(_KEY_STAYS, err=True)
+    return code
 
 
 @nodes.command()

@@ -65,7 +65,9 @@ def test_changes(url: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert [(row["id"], row["name"], row["votes"], row["since"]) for row in rows["nodes"]] == [
         (1, "alpha", 2, 0), (2, "gamma", 1, 4), (9, "delta", 0, 5),
     ]  # fmt: skip
-    assert out(capsys, url, "remove", "gamma", "--yes").splitlines()[0] == "Version 6"
+    assert run(["nodes", "remove", "gamma", "--yes", "--url", url]) == 0
+    printed = capsys.readouterr()
+    assert (printed.out.splitlines()[0], "vsync keys rotate" in printed.err) == ("Version 6", True)
 
 
 def test_export_is_what_the_file_needs(url: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
