@@ -148,6 +148,8 @@ class Storing:
     def _write(self, facts: Facts) -> None:
         """Each view needs a write, even without a change: votes can change only after that."""
         store, table = self._store, self._replica.table
+        if facts.doubt:
+            store.last_loss = table.ring.seq
         is_current = facts.unwritten == {} and store.stamp is not None and store.stamp.view == table.ring
         if not is_current and not store.is_writing:
             changed, facts.unwritten = facts.unwritten, {}

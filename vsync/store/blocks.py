@@ -58,7 +58,8 @@ class Blocks:
         #: The rows on the disk name these, and the disk lacks them, although they may have been fetched by now.
         self.absent: set[bytes] = set()
         #: Programs wait for these, and the disk cannot supply them. They are fetched first, and only cached.
-        self.wanted: OrderedDict[bytes, None] = OrderedDict()
+        #: The values say since when.
+        self.wanted: OrderedDict[bytes, int] = OrderedDict()
         self.unwritten: dict[bytes, bytes] = {}
         self.unwritten_bytes = 0
         self.room = PLENTY  #: bytes beyond the reserve, as last measured. It can be negative
@@ -149,9 +150,9 @@ class Blocks:
         for key, data in writing.items():
             self._remember(key, data)
 
-    def wiped(self) -> None:
-        """The disk has lost all blocks but those of the write that is under way."""
-        lost = sorted(self._on_disk - self._writing.keys())
+    def lose(self, keys: Iterable[bytes]) -> None:
+        """The disk no longer has these blocks, except for those that the write in progress brings."""
+        lost = sorted(self._on_disk.intersection(keys) - self._writing.keys())
         self.damaged.update(dict.fromkeys(key for key in lost if self._is_needed_on_disk(key)))
         self.absent.update(self.damaged)
         self._on_disk.difference_update(lost)

@@ -107,6 +107,11 @@ def without_disks(view: View, key: int) -> list[int]:
     return nodes if is_several and 2 * votes >= max(entry.expected_votes for entry in entries) else []
 
 
+def has_guarantee(view: View) -> bool:
+    """False under the policies that continue with the newest copy, even if that may lack confirmed changes."""
+    return not any(entry.policy & _NO_GUARANTEE for entry in view.entries.values())
+
+
 def is_quorum(view: View, nodes: Collection[int]) -> bool:
     """True if reports of these members confirm a change. After an override the members may be no majority."""
     votes = {node: entry.votes for node, entry in view.entries.items()}
@@ -156,9 +161,9 @@ def newest_usable(view: View, key: int) -> Stamp:
         return best
     if any(each.whole_since > other.view.seq for each in said.values()):
         return best  # they may have missed an override, after which a minority has confirmed changes
-    has_guarantee = other != EMPTY and other.is_binding and not any(each.policy & _NO_GUARANTEE for each in entries)
+    is_proof = other != EMPTY and other.is_binding and has_guarantee(view)
     copies = [entry.member.node for entry in eligible(entries) if entry.member.node in intact]
-    return other if has_guarantee and copies and _have_all_changes(view, copies, other) else best
+    return other if is_proof and copies and _have_all_changes(view, copies, other) else best
 
 
 def doubt_of_saved(view: View, key: int) -> str:

@@ -110,6 +110,6 @@ def test_blocks_that_were_fetched_in_vain_are_lost_with_a_corrupt_file():
     key = key_of((1, 1, 2), b"data")
     blocks = Blocks([key], lambda _: None)
     blocks.need([], are_stored=True)
-    blocks.wiped()
+    blocks.lose([key])
     blocks.need([key], are_stored=False)
     assert list(blocks.missing) == [key]

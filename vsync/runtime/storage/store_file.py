@@ -4,26 +4,31 @@
 
     NAME.db, NAME.db-wal    the tables ``rows`` and ``blocks``; the row with the empty key is the head
     NAME.written            how many transactions there were at least; not synced
+    NAME.db.new             while the file is being rewritten
 
 The head has the format, the owner, the number of the transaction, the stamp, and a sum of the rows' checksums,
 because SQLite has none. SQLite also drops a damaged end of its log silently, which ``NAME.written`` reveals. A file
 that fails these checks is a lost disk: it may lack what this node has reported. Blocks are not read at the start;
 the key of each has its checksum.
 
-SQLite also reports a read that the disk has failed as corruption. A file therefore counts as corrupt only if the
-error repeats, although all its bytes can be read.
+A failed operation is repeated. The file counts as corrupt only if the error suggests that twice, although all its
+bytes can be read. It is then set aside (``set_aside``). A running node has the rows in memory, so it *rewrites* the
+file, and loses only the blocks that it cannot read. It does the same if somebody has deleted or replaced the file.
 """
 
 from __future__ import annotations
 
 import contextlib
+import math
 import os
 import queue
 import shutil
 import sqlite3
 import threading
+import time
 import zlib
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections import ChainMap
+from collections.abc import Callable, Iterator, Sequence
 from itertools import chain
 from pathlib import Path
 from typing import Any, BinaryIO
@@ -31,8 +36,13 @@ from typing import Any, BinaryIO
 import msgpack
 
 from vsync.errors import StateDirectoryError
+from vsync.helpers.files import exists, sync_directory
 from vsync.helpers.logs import get_logger
 from vsync.helpers.shapes import COUNT, unpacked
+from vsync.runtime.storage import database
+from vsync.runtime.storage.database import FAILURES, Unusable
+from vsync.runtime.storage.set_aside import delete_database, log_of, set_aside
+from vsync.runtime.storage.verifier import Verifier
 from vsync.store.blocks import KEY_BYTES, PLENTY, RESERVE_BYTES, ReadBlock
 from vsync.store.copies import STAMP_SHAPE, Copy, Stamp
 from vsync.store.store import WriteRows
@@ -40,18 +50,11 @@ from vsync.store.store import WriteRows
 FORMAT = 1
 RETRY_S = 0.5  #: after a write has failed
 IDLE_S = 2.0  #: between measurements of the free space while nothing is written
+CHECK_S = 2.0  #: between checks of the file, also while the node writes
 CLOSE_S = 2.0  #: how long a stop waits for a disk that hangs
 
 _HEAD = b""
 _HEAD_SHAPE = (int, str, int, COUNT, STAMP_SHAPE, bool, COUNT)
-#: Rows in one statement. Each statement gives up the GIL, and a busy node returns it only after milliseconds.
-_AT_ONCE = 400
-_SETUP = """
-PRAGMA locking_mode = EXCLUSIVE; PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL;
-PRAGMA journal_size_limit = 4194304; PRAGMA secure_delete = OFF;
-CREATE TABLE IF NOT EXISTS rows (key BLOB PRIMARY KEY, value BLOB NOT NULL) WITHOUT ROWID;
-CREATE TABLE IF NOT EXISTS blocks (key BLOB PRIMARY KEY, value BLOB NOT NULL)
-"""
 _UNUSED = """
 SELECT freelist_count * page_size, page_count * page_size
 FROM pragma_freelist_count, pragma_page_size, pragma_page_count
@@ -59,12 +62,13 @@ FROM pragma_freelist_count, pragma_page_size, pragma_page_count
 _BLOCK_KEYS = f"SELECT key FROM blocks WHERE typeof(key) = 'blob' AND length(key) = {KEY_BYTES}"  # else corrupt
 _KEPT_UNUSED = 16 << 20  #: bytes. On a disk with plenty of room, a file keeps this or a quarter of it unused
 
-_Work = tuple[WriteRows | ReadBlock, Callable[[Any], None]]
+#: A job, and the function that gets its result. The job ``None`` checks the file.
+_Work = tuple[WriteRows | ReadBlock | None, Callable[[Any], None]]
 _log = get_logger("vsync.node")
 
 
-class _Unusable(Exception):
-    """The file is not the one that this node has written last."""
+class _Foreign(Unusable):
+    """The file is intact, and belongs to another node."""
 
 
 class StoreFile:
@@ -72,16 +76,30 @@ class StoreFile:
 
     def __init__(self, directory: Path, name: str, cluster: str, node: int) -> None:
         self._stem = directory.absolute() / name
+        self._file = self._path(".db")
         self._owner = cluster, node
-        self._rows: dict[bytes, bytes] = {}  # as in the file, without the head
+        # What the file should have: the rows without the head, the head, and the keys of the blocks.
+        self._rows: dict[bytes, bytes] = {}
+        self._head = b""
+        self._blocks: set[bytes] = set()
         self._number = self._sum = 0
-        self._work: queue.SimpleQueue[_Work | None] = queue.SimpleQueue()
+        self.set_aside_at_start: Path | None = None  #: where ``read`` has moved this node's own file
         #: For a store with blocks. The thread calls it with the bytes that they may still take, whenever that has
-        #: changed, and with whether all blocks are lost.
-        self.on_room: Callable[[int, bool], None] | None = None
+        #: changed, and with the keys of those that a rewritten file lacks.
+        self.on_room: Callable[[int, Sequence[bytes]], None] | None = None
+        #: Likewise. It gets a block that nobody has asked for, if that is corrupt or has become readable again.
+        self.on_block: Callable[[bytes, bytes | None], None] = lambda key, data: None
+        #: After ``on_room``, the thread calls it with the path to which it has moved this node's own file.
+        self.on_set_aside: Callable[[Path], None] = lambda path: None
         self._room = PLENTY
+        self._work: queue.SimpleQueue[_Work | None] = queue.SimpleQueue()
         self._closed = threading.Event()
         self._thread = threading.Thread(target=self._run, name=f"vsync-{name}", daemon=True)
+        self._verifier, self._check_at = Verifier(), time.monotonic() + CHECK_S
+        self._problem = ""  # the last one that was logged
+        self._suspect: _Work | None = None  # its last attempt has failed
+        self._log_may_have_gap = True  # a sync may have failed before this start
+        self._is_name_unsynced = False  # a power cut could bring the previous file back
 
     def read(self) -> Copy:
         """Return the copy, or none if the file is missing or corrupt. Raises ``StateDirectoryError``."""
@@ -89,26 +107,28 @@ class StoreFile:
             for is_repeated in (False, True):
                 try:
                     return self._read()
-                except sqlite3.OperationalError:
-                    raise  # such as a lack of permission, which says nothing about the content
-                except (sqlite3.DatabaseError, _Unusable) as error:
-                    self._check_readable()
+                except FAILURES as error:
+                    if not database.suggests_corruption(error):
+                        raise
+                    database.check_readable(self._file)
                     if is_repeated:
-                        self._set_aside(error)
+                        self._give_up(error)
         return self.create(Copy(is_new=False))
 
     def create(self, copy: Copy) -> Copy:
         """Replace the file by this copy, and return that. Raises ``StateDirectoryError``."""
         with self._translated():
-            self._delete()
-            with contextlib.closing(self._connect()) as db:
+            delete_database(self._file)
+            self._path(".written").unlink(missing_ok=True)
+            self._rows, self._blocks, self._number, self._sum = {}, set(), 0, 0
+            with contextlib.closing(database.connect(self._file)) as db:
                 self._commit(db, WriteRows(self._stem.name, copy.stamp, copy.rows, True), copy.is_new)
         return copy
 
     def distrust(self) -> None:
         """Set the file aside, because it may be the only copy. Raises ``StateDirectoryError``."""
         with self._translated():
-            self._set_aside(_Unusable("it may be outdated"))
+            self._give_up(Unusable("it may be outdated"))
 
     def put(self, job: WriteRows | ReadBlock, done: Callable[[Any], None]) -> None:
         """For a write, the thread calls ``done`` with the cause of each failure, and finally with an empty string.
@@ -129,49 +149,23 @@ class StoreFile:
     def _path(self, suffix: str) -> Path:
         return self._stem.with_suffix(suffix)
 
-    def _exists(self, suffix: str) -> bool:
-        """Raises ``OSError`` if the disk does not answer. Since Python 3.14, ``Path.exists`` returns False then."""
-        try:
-            self._path(suffix).stat()
-        except FileNotFoundError:
-            return False
-        return True
-
-    def _check_readable(self) -> None:
-        """Raise ``OSError`` unless all bytes can be read. This drops SQLite's lock, so disconnect first."""
-        for suffix in (".db", ".db-wal"):
-            with contextlib.suppress(FileNotFoundError), self._path(suffix).open("rb") as file:
-                while file.read(1 << 20):
-                    pass
-
     @contextlib.contextmanager
     def _translated(self) -> Iterator[None]:
         try:
             yield
-        except (OSError, sqlite3.Error) as error:
-            text = f"file {self._path('.db')} cannot be used: {error}"
+        except FAILURES as error:
+            text = f"file {self._file} cannot be used: {error}"
             raise StateDirectoryError(
                 f"{text}; make it writable, free some disk space, or check the disk"
             ) from error
 
     def _connect(self) -> sqlite3.Connection:
-        if not self._exists(".db"):  # closing another descriptor of the file would drop SQLite's lock
-            self._path(".db").touch(0o600)
-        db = sqlite3.connect(self._path(".db"), timeout=CLOSE_S, isolation_level=None)
-        try:
-            db.executescript(
-                ("" if self._path(".db").stat().st_size else "PRAGMA auto_vacuum = INCREMENTAL;") + _SETUP
-            )
-        except BaseException:
-            db.close()
-            raise
-        return db
+        if not exists(self._file):
+            raise Unusable("it is missing")
+        return database.connect(self._file)
 
     def _read(self) -> Copy:
-        if not self._exists(".db"):
-            raise _Unusable("it is missing")
         with contextlib.closing(self._connect()) as db:
-            db.text_factory = bytes  # a damaged row may claim to be text
             rows = dict(db.execute("SELECT key, value FROM rows"))
             blocks = tuple(key for (key,) in db.execute(_BLOCK_KEYS))
         try:
@@ -179,87 +173,180 @@ class StoreFile:
             version, cluster, node, number, stamp, is_new, total = unpacked(head[4:], _HEAD_SHAPE)
             is_intact = head == _sealed(head[4:]) and total == sum(map(_checksum, rows, rows.values()))
         except (ValueError, TypeError) as error:
-            raise _Unusable("its content is corrupt") from error
+            raise Unusable("its content is corrupt") from error
         if not is_intact:
-            raise _Unusable("its checksum is wrong")
+            raise Unusable("its checksum is wrong")
         if version != FORMAT:
-            raise StateDirectoryError(f"file {self._path('.db')} is of a later release: run that release")
+            raise StateDirectoryError(f"file {self._file} is of a later release: run that release")
         if (cluster, node) != self._owner:
-            raise _Unusable(f"it belongs to node {node} of cluster {cluster!r}")
+            raise _Foreign(f"it belongs to node {node} of cluster {cluster!r}")
         with contextlib.suppress(FileNotFoundError):
             if number < int.from_bytes(self._path(".written").read_bytes()):
-                raise _Unusable("it is older than the last write")
-        self._rows, self._number, self._sum = dict(rows), number, total
+                raise Unusable("it is older than the last write")
+        self._rows, self._head, self._blocks, self._number, self._sum = dict(rows), head, set(blocks), number, total
         return Copy(Stamp.of(stamp), rows, is_new, blocks)
 
-    def _set_aside(self, error: Exception) -> None:
+    def _give_up(self, error: Exception) -> None:
         remedy = "this node fetches the content from the others"
-        _log.error("copy_lost", path=str(self._path(".db")), error=str(error), remedy=remedy)
-        if not self._exists(".db"):
-            return
-        if self._exists(".db.unusable"):  # a log without it is from an attempt that a crash has interrupted
-            self._path(".db.unusable-wal").unlink(missing_ok=True)
-            self._path(".db.unusable").unlink()
-        with contextlib.suppress(FileNotFoundError):
-            self._path(".db-wal").replace(self._path(".db.unusable-wal"))
-        self._path(".db").replace(self._path(".db.unusable"))
+        _log.error("copy_lost", path=str(self._file), error=str(error), remedy=remedy)
+        path = self._set_aside()
+        self.set_aside_at_start = None if isinstance(error, _Foreign) else path
 
-    def _delete(self) -> None:
-        for suffix in (".db", ".db-wal", ".written"):
-            self._path(suffix).unlink(missing_ok=True)
-        self._rows, self._number, self._sum = {}, 0, 0
+    def _set_aside(self) -> Path | None:
+        if not exists(self._file):
+            return None
+        path = set_aside(self._file)
+        _log.warning("copy_set_aside", path=str(path))
+        return path
 
     # -- the thread
 
     def _run(self) -> None:
         """The connection is a local variable: a forked child that closed it would delete its parent's log."""
-        work, problem = self._work.get(), ""
-        suspect: _Work | None = None  # its last attempt has failed in a way that suggests corruption
-        log_may_have_gap = True  # a sync may have failed before this start
+        work = self._work.get()
         while work is not None:
             try:
-                if self._number and not self._exists(".db"):
-                    raise sqlite3.DatabaseError("it is missing")
                 with contextlib.closing(self._connect()) as db, self._open_written() as written:
+                    opened = self._inodes()
                     while work is not None:
-                        if isinstance(work[0], ReadBlock):
-                            found = db.execute("SELECT value FROM blocks WHERE key = ?", (work[0].key,)).fetchone()
-                            work[1](found[0] if found and type(found[0]) is bytes else None)
-                        else:
-                            if log_may_have_gap:
-                                _merge_log(db)
-                                log_may_have_gap = False
-                            self._write(db, written, work[0])
-                            work[1](problem := "")
+                        if work[0] is None and self._restore(db, opened):
+                            break
+                        self._carry_out(db, written, work)
                         work = self._next_work(db)
-            except (OSError, sqlite3.Error) as error:
+                    else:
+                        self._restore(db, opened)  # closing the connection would lose a deleted file
+            except FAILURES as error:
                 if work is None or self._closed.is_set():
                     return
-                log_may_have_gap |= getattr(error, "sqlite_errorcode", None) == sqlite3.SQLITE_IOERR_FSYNC
-                is_repeated = suspect is work
-                if isinstance(work[0], ReadBlock):
-                    suspect = work
-                    if is_repeated:
-                        _log.error("read_failed", path=str(self._path(".db")), error=str(error))
-                        work[1](None)
-                        work = self._next_work(None)
-                    continue
-                if str(error) != problem:
-                    _log.error("write_failed", path=str(self._path(".db")), error=str(error))
-                work[1](problem := str(error))
-                suspect = work if self._suggests_corruption(error) else None
-                if is_repeated and suspect is not None:
-                    work = self._start_over(work[0], error), work[1]
-                self._closed.wait(RETRY_S)
+                work = self._after_failure(work, error)
 
-    def _suggests_corruption(self, error: Exception) -> bool:
-        if type(error) is not sqlite3.DatabaseError:  # its subclasses are for full disks and the like
+    def _carry_out(self, db: sqlite3.Connection, written: BinaryIO, work: _Work) -> None:
+        job, done = work
+        if job is None:
+            rows = ChainMap({_HEAD: self._head}, self._rows)
+            for key, data in self._verifier.step(db, rows, self._blocks, time.monotonic()).items():
+                if data is None:
+                    _log.error("read_failed", path=str(self._file), error="a block is corrupt or unreadable")
+                self.on_block(key, data)
+            done(None)
+        elif isinstance(job, ReadBlock):
+            done(database.read_block(db, job.key))
+        else:
+            if self._log_may_have_gap:
+                database.merge_log(db)
+                self._log_may_have_gap = False
+            if self._is_name_unsynced:
+                sync_directory(self._file.parent)
+                self._is_name_unsynced = False
+            self._write(db, written, job)
+            self._problem = ""
+            done("")
+
+    def _after_failure(self, work: _Work, error: Exception) -> _Work | None:
+        """Return what to do next. A write is repeated until it succeeds, and other jobs are repeated once."""
+        (job, done), is_repeated = work, self._suspect is work
+        self._log_may_have_gap |= getattr(error, "sqlite_errorcode", None) == sqlite3.SQLITE_IOERR_FSYNC
+        is_corrupt = not isinstance(job, ReadBlock) and self._is_corrupt(error)
+        if isinstance(job, WriteRows):
+            self._report("write_failed", error)
+            done(str(error))
+            self._suspect = work if is_corrupt else None
+        else:
+            self._suspect = work
+        if is_repeated and is_corrupt:
+            self._repair(error)
+        if isinstance(job, WriteRows):
+            self._closed.wait(RETRY_S)
+        elif is_repeated:
+            if not is_corrupt:
+                self._report("read_failed", error)
+            done(None)
+            return self._next_work(None)
+        return work
+
+    def _report(self, event: str, error: Exception) -> None:
+        if self._problem != str(error):
+            self._problem = str(error)
+            _log.error(event, path=str(self._file), error=self._problem)
+
+    def _is_corrupt(self, error: Exception) -> bool:
+        if not database.suggests_corruption(error):
             return False
         try:
-            self._check_readable()
+            database.check_readable(self._file)
         except OSError:
             return False
         return True
+
+    # -- rewriting the file
+
+    def _inodes(self) -> list[int | None]:
+        return [path.stat().st_ino if exists(path) else None for path in (self._file, log_of(self._file))]
+
+    def _restore(self, db: sqlite3.Connection, opened: Sequence[int | None]) -> bool:
+        """Rewrite the file if it has been deleted or replaced, and return whether that has closed the connection.
+
+        SQLite does not notice that, and continues to write to a file that no start will find.
+        """
+        try:
+            if (found := self._inodes()) == opened:
+                return False
+            lost = self._copy(db)
+        except FAILURES as error:  # the connection may have the only copy, so it stays open
+            self._report("write_failed", error)
+            return False
+        db.close()
+        self._install(lost, "it was deleted or replaced", is_own=found[0] == opened[0])
+        return True
+
+    def _repair(self, cause: Exception) -> None:
+        """Rewrite a corrupt file, if the disk allows that. Otherwise the next failure tries again."""
+        try:
+            with contextlib.ExitStack() as stack:
+                try:
+                    db = stack.enter_context(contextlib.closing(self._connect()))
+                except FAILURES as error:
+                    if not self._is_corrupt(error):
+                        raise
+                    db = None
+                lost = self._copy(db)
+            self._install(lost, str(cause), is_own=True)
+        except FAILURES as error:
+            self._report("write_failed", error)
+
+    def _copy(self, db: sqlite3.Connection | None) -> list[bytes]:
+        """Write ``NAME.db.new``, with the blocks that ``db`` can supply. Return the keys of the others."""
+        path, lost = self._path(".db.new"), list[bytes]()
+        delete_database(path)
+        try:
+            with contextlib.closing(database.connect(path)) as new:
+                for key in sorted(self._blocks):
+                    if db is None or (data := database.intact_block(db, key)) is None:
+                        lost.append(key)
+                    else:
+                        new.execute("INSERT INTO blocks VALUES (?, ?)", (key, data))
+                for statement in database.statements("rows", {**self._rows, _HEAD: self._head}):
+                    new.execute(*statement)
+                database.merge_log(new)  # closing does so too, but would not report a failure
+        except BaseException:
+            delete_database(path)  # it may have filled the disk
+            raise
+        return lost
+
+    def _install(self, lost: Sequence[bytes], cause: str, is_own: bool) -> None:
+        """Replace the file by ``NAME.db.new``. No connection is open."""
+        path = self._set_aside()
+        log_of(self._file).unlink(missing_ok=True)
+        self._path(".db.new").replace(self._file)
+        self._blocks.difference_update(lost)
+        self._suspect, self._is_name_unsynced = None, True
+        _log.error("copy_rewritten", path=str(self._file), error=cause, lost_blocks=len(lost))
+        if self.on_room is not None:
+            self.on_room(self._room, lost)
+        if path is not None and is_own:
+            self.on_set_aside(path)
+
+    # -- writes, and the room for them
 
     def _write(self, db: sqlite3.Connection, written: BinaryIO, write: WriteRows) -> None:
         self._commit(db, write)
@@ -269,14 +356,18 @@ class StoreFile:
             self._measure(db)
 
     def _next_work(self, db: sqlite3.Connection | None) -> _Work | None:
-        while self.on_room is not None:
+        while time.monotonic() < self._check_at:
             with contextlib.suppress(queue.Empty):
                 return self._work.get(timeout=IDLE_S)
-            if db is not None:
-                with contextlib.suppress(sqlite3.Error):  # the next write reports it
+            if db is not None and self.on_room is not None:
+                with contextlib.suppress(*FAILURES):  # the next write reports it
                     self._shrink(db)
             self._measure(db)
-        return self._work.get()
+        self._check_at = math.inf  # until this check is over, so that a slow one cannot starve the other jobs
+        return None, self._checked
+
+    def _checked(self, _: None) -> None:
+        self._check_at = time.monotonic() + CHECK_S
 
     def _shrink(self, db: sqlite3.Connection) -> None:
         """Return the space of deleted blocks to the file system, in steps that delay no write for long."""
@@ -291,27 +382,18 @@ class StoreFile:
     def _measure(self, db: sqlite3.Connection | None) -> None:
         if self.on_room is None:
             return
-        with contextlib.suppress(OSError, sqlite3.Error):
-            room = shutil.disk_usage(self._stem.parent).free - RESERVE_BYTES
+        with contextlib.suppress(*FAILURES):
+            disk = shutil.disk_usage(self._stem.parent)
+            room = disk.free - RESERVE_BYTES if disk.total else PLENTY  # ramfs, for example, reports no size
             # Unused space within the file is no help if the log cannot grow.
             if db is not None and -RESERVE_BYTES // 2 < room < PLENTY:
                 room += db.execute(_UNUSED).fetchone()[0]
             if (room := min(room, PLENTY) >> 20 << 20) != self._room:
                 self._room = room
-                self.on_room(room, False)
+                self.on_room(room, ())
 
     def _open_written(self) -> BinaryIO:
         return open(os.open(self._path(".written"), os.O_WRONLY | os.O_CREAT, 0o600), "wb", buffering=0)
-
-    def _start_over(self, write: WriteRows, error: Exception) -> WriteRows:
-        """The file has become corrupt while the node runs. Return the write that fills a new one."""
-        rows = write.rows if write.is_whole else {**self._rows, **write.rows}
-        with contextlib.suppress(OSError):
-            self._set_aside(error)
-            self._delete()
-        if self.on_room is not None:
-            self.on_room(self._room, True)
-        return WriteRows(write.store, write.stamp, rows, True, write.blocks)
 
     def _commit(self, db: sqlite3.Connection, write: WriteRows, is_new: bool = False) -> None:
         rows, total = self._rows, self._sum
@@ -319,36 +401,20 @@ class StoreFile:
         changes = {key: value for key, value in wanted.items() if value != rows.get(key)}
         for key, value in changes.items():
             total += _checksum(key, value) - _checksum(key, rows.get(key))
-        head = msgpack.packb((FORMAT, *self._owner, self._number + 1, write.stamp, is_new, total))
-        first, *rest = *_statements("blocks", write.blocks), *_statements("rows", {**changes, _HEAD: _sealed(head)})
+        head = _sealed(msgpack.packb((FORMAT, *self._owner, self._number + 1, write.stamp, is_new, total)))
+        first, *rest = chain(
+            database.statements("blocks", write.blocks), database.statements("rows", {**changes, _HEAD: head})
+        )
         for statement in (("BEGIN", ()), first, *rest, ("COMMIT", ())) if rest else (first,):
             db.execute(*statement)
-        self._number, self._sum = self._number + 1, total
+        self._head, self._number, self._sum = head, self._number + 1, total
+        for key, data in write.blocks.items():
+            self._blocks.discard(key) if data is None else self._blocks.add(key)
         for key, value in changes.items():
             if value is None:
                 del rows[key]
             else:
                 rows[key] = value
-
-
-def _merge_log(db: sqlite3.Connection) -> None:
-    """Copy the log into the database, and empty it.
-
-    Linux marks the pages of a failed sync as clean, so they can be read, but may never reach the disk. After a
-    power cut, SQLite would drop the log from that gap on, with every write that was confirmed since.
-    """
-    db.execute("PRAGMA wal_checkpoint(TRUNCATE)")
-
-
-def _statements(table: str, changes: Mapping[bytes, bytes | None]) -> Iterator[tuple[str, Sequence[bytes]]]:
-    deleted = [key for key, value in changes.items() if value is None]
-    replaced = [(key, value) for key, value in changes.items() if value is not None]
-    for start in range(0, len(deleted), _AT_ONCE):
-        keys = deleted[start : start + _AT_ONCE]
-        yield f"DELETE FROM {table} WHERE key IN ({', '.join('?' * len(keys))})", keys
-    for start in range(0, len(replaced), _AT_ONCE):
-        rows = replaced[start : start + _AT_ONCE]
-        yield f"REPLACE INTO {table} VALUES {', '.join(['(?, ?)'] * len(rows))}", [*chain.from_iterable(rows)]
 
 
 def _checksum(key: bytes, value: bytes | None) -> int:

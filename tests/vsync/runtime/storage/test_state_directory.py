@@ -215,7 +215,7 @@ def test_nothing_but_a_store_needs_sqlite():
 def test_deleting_a_node_leaves_none_of_its_facts(tmp_path):
     with closing(StateDirectory(tmp_path, "test", 1)) as directory:
         directory.open_store("facts")
-    for name in ("facts.db-wal", "facts.db.unusable", "facts.written"):
+    for name in ("facts.db-wal", "facts.db.new", "facts.db.unusable", "facts.db.unusable2-wal", "facts.written"):
         (tmp_path / name).touch()
     delete_node(tmp_path)
     assert [path.name for path in tmp_path.iterdir()] == ["lock"]

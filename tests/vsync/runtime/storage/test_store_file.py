@@ -36,7 +36,7 @@ class Started:
         self.results = queue.SimpleQueue()
 
     def write(self, rows, is_whole=False):
-        self.directory.opened_store("facts").put(WriteRows("facts", STAMP, rows, is_whole), self.results.put)
+        self.directory.opened_stores["facts"].put(WriteRows("facts", STAMP, rows, is_whole), self.results.put)
         return self.results.get(timeout=30)
 
     def close(self):
@@ -83,11 +83,24 @@ def _drop_row(path):
         db.execute("DELETE FROM rows WHERE key = ?", (b"space",))
 
 
+def _flip(find, bit):
+    def flip(path):
+        data = bytearray(path.read_bytes())
+        data[find(data)] ^= bit
+        path.write_bytes(data)
+
+    return flip
+
+
 DAMAGES = {
     "deleted": lambda path: path.unlink(),
     "emptied": lambda path: path.write_bytes(b""),
     "truncated": lambda path: path.write_bytes(path.read_bytes()[:4200]),
     "overwritten": lambda path: path.write_bytes(b"x" * 8192),
+    "a newer header": _flip(lambda data: 18, 4),
+    "an unknown format": _flip(lambda data: 47, 1),
+    "a renamed column": _flip(lambda data: data.index(b"TABLE rows (key") + 12, 1),
+    "a schema that is no text": _flip(lambda data: data.index(b"CREATE TABLE rows") + 8, 128),
     "a changed row": _change_row,
     "a missing row": _drop_row,
 }
@@ -99,6 +112,27 @@ def test_a_deleted_or_corrupt_file_is_a_lost_disk_and_not_an_empty_copy(tmp_path
     assert found_in(tmp_path) == found_in(tmp_path) == LOST
     assert (tmp_path / "facts.db.unusable").exists() == (damage != "deleted")
     assert found_in(filled(tmp_path)).rows == ROWS
+
+
+def test_a_file_that_is_set_aside_replaces_no_earlier_one(tmp_path):
+    for content in (b"first", b"second", b"third"):
+        (filled(tmp_path) / "facts.db").write_bytes(content * 1000)
+        assert found_in(tmp_path) == LOST
+    assert [path.read_bytes()[:5] for path in sorted(tmp_path.glob("*unusable*"))] == [b"first", b"secon", b"third"]
+
+
+def test_a_volume_that_is_away_is_not_taken_for_a_new_directory(tmp_path, monkeypatch):
+    def times_out(path, **options):
+        if os.path.dirname(path) == str(tmp_path):
+            raise TimeoutError(110, "Connection timed out")
+        return real_stat(path, **options)
+
+    record, real_stat = (filled(tmp_path) / "record").read_bytes(), os.stat
+    with monkeypatch.context() as patch, pytest.raises(StateDirectoryError, match="timed out"):
+        patch.setattr(os, "stat", times_out)
+        patch.setattr(type(tmp_path), "exists", os.path.exists)  # as in Python 3.14: any error gives False
+        StateDirectory(tmp_path, "c", 1)
+    assert (tmp_path / "record").read_bytes() == record
 
 
 @pytest.mark.parametrize("has_log", [True, False])

@@ -34,12 +34,13 @@ class Started:
         self.directory = StateDirectory(path, "c", 1)
         self.directory.write(StateRecord(9).encode())
         self.facts, self.found = map(self.directory.open_store, ("facts", "states"))
-        self.file, self.results = self.directory.opened_store("states"), queue.SimpleQueue()
-        self.room, self.wipes, self.close = PLENTY, 0, self.directory.close
+        self.file, self.results = self.directory.opened_stores["states"], queue.SimpleQueue()
+        self.room, self.lost, self.close = PLENTY, [], self.directory.close
         self.file.on_room = self._measured
 
-    def _measured(self, room, is_wiped):
-        self.room, self.wipes = room, self.wipes + is_wiped
+    def _measured(self, room, lost):
+        self.room = room
+        self.lost += lost
 
     def _do(self, job):
         self.file.put(job, self.results.put)
@@ -63,7 +64,8 @@ def disk(tmp_path, monkeypatch):
     """Its free space is ``size`` minus the files."""
 
     def usage(path):
-        return SimpleNamespace(free=disk.size - sum(each.stat().st_size for each in tmp_path.glob("states.*")))
+        used = sum(each.stat().st_size for each in tmp_path.glob("states.*"))
+        return SimpleNamespace(total=disk.size, free=disk.size - used)
 
     disk = SimpleNamespace(size=1 << 40)
     monkeypatch.setattr(store_file.shutil, "disk_usage", usage)
@@ -102,7 +104,7 @@ def test_a_corrupt_block_cannot_be_read_until_it_is_written_again(tmp_path):
     with closing(Started(tmp_path)) as node:
         assert (node.read(bad), node.read(other)) == (None, other_data)
         assert node.write({bad: data}) == ""
-        assert (node.read(bad), node.read(other), node.wipes) == (data, other_data, 0)
+        assert (node.read(bad), node.read(other), node.lost) == (data, other_data, [])
 
 
 def test_a_file_that_becomes_corrupt_is_replaced_and_its_blocks_are_reported_lost(tmp_path):
@@ -112,7 +114,7 @@ def test_a_file_that_becomes_corrupt_is_replaced_and_its_blocks_are_reported_los
         os.truncate(path, 5 * 4096)
         assert "malformed" in node.write({new: data})
         assert "malformed" in node.results.get(timeout=30)  # once could have been a failed read
-        assert (node.results.get(timeout=30), node.wipes) == ("", 1)
+        assert (node.results.get(timeout=30), node.lost) == ("", [lost])
         assert (node.read(new), node.read(lost)) == (data, None)
     with closing(Started(tmp_path)) as node:
         assert node.found == Copy(STAMP, ROWS, False, (new,))
@@ -126,6 +128,12 @@ def test_the_room_is_still_measured_after_a_failed_read(tmp_path, disk, is_delet
         assert node.read(*content) is None
         disk.size = RESERVE_BYTES + 10 * MB
         until(lambda: 0 < node.room <= 10 * MB, "a measurement")
+
+
+def test_a_file_system_that_reports_no_size_has_room(tmp_path, disk):
+    disk.size = 0
+    with closing(Started(tmp_path)) as node:
+        assert (node.write(blocks(1)), node.room) == ("", PLENTY)
 
 
 def test_the_room_follows_writes_and_other_users_of_the_disk(tmp_path, disk):

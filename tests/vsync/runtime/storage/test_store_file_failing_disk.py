@@ -10,8 +10,9 @@ from pathlib import Path
 
 import pytest
 
+from tests.waiting import until
 from vsync.errors import StateDirectoryError
-from vsync.runtime.storage import store_file
+from vsync.runtime.storage import store_file, verifier
 from vsync.runtime.storage.store_file import StoreFile
 from vsync.store.blocks import ReadBlock, key_of
 from vsync.store.copies import Copy, Stamp
@@ -32,8 +33,8 @@ class Opened:
         self.file.on_room, self.close = self._measured, self.file.close
         self.found = self.file.read()
 
-    def _measured(self, room, is_wiped):
-        self.wipes += is_wiped
+    def _measured(self, room, lost):
+        self.wipes += bool(lost)
 
     def result(self):
         return self.results.get(timeout=30)
@@ -187,11 +188,26 @@ def test_a_start_that_cannot_read_the_file_fails_and_keeps_it(folder, reads):
 def test_a_write_waits_until_the_file_can_be_read_again(folder, reads):
     with closing(Opened(folder)) as node:
         reads.is_down = True
-        assert [node.write(b"second"), *(node.result() for _ in range(3))] == [MALFORMED] * 4
+        assert all([node.write(b"second"), *(node.result() for _ in range(3))])
         reads.is_down = False
         node.finish_write()
         assert node.wipes == 0
     assert_intact(folder, b"second")
+
+
+def test_a_check_during_an_outage_keeps_the_file(folder, reads, monkeypatch):
+    monkeypatch.setattr(store_file, "IDLE_S", 0.001)
+    monkeypatch.setattr(store_file, "CHECK_S", 0.001)
+    monkeypatch.setattr(verifier, "PASS_S", 0)
+    failures, after_failure = [], StoreFile._after_failure
+    monkeypatch.setattr(StoreFile, "_after_failure", lambda *args: failures.append(1) or after_failure(*args))
+    with closing(Opened(folder)) as node:
+        assert node.write(b"second") == ""
+        reads.is_down = True
+        until(lambda: len(failures) > 5, "several failed checks")
+        reads.is_down = False
+        assert (node.write(b"third"), node.wipes) == ("", 0)
+    assert_intact(folder, b"third")
 
 
 def test_a_volume_that_is_away_is_not_taken_for_a_missing_file(folder, monkeypatch):

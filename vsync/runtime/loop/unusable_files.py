@@ -1,0 +1,61 @@
+"""Deletes the files that this process has set aside, once the node has a complete copy again.
+
+Files of earlier processes stay, because nothing says since when they are out of use.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Mapping
+from pathlib import Path
+from typing import TYPE_CHECKING, NamedTuple
+
+from vsync.core.core import Core
+from vsync.helpers.logs import get_logger
+from vsync.runtime.storage.set_aside import delete_database
+from vsync.store.copies import EMPTY
+
+if TYPE_CHECKING:
+    from vsync.runtime.storage.store_file import StoreFile
+
+_log = get_logger("vsync.node")
+
+
+class _Waiting(NamedTuple):
+    path: Path
+    store: str
+    ring: int  #: the number of the last primary one in which the node has used the file
+
+
+class UnusableFiles:
+    """Create it before the core starts. ``files`` are those of the stores, by name."""
+
+    def __init__(self, core: Core, files: Mapping[str, StoreFile]) -> None:
+        self._core = core
+        ring = core.engine.record.last_primary.seq
+        self._waiting = [
+            _Waiting(file.set_aside_at_start, store, ring)
+            for store, file in files.items()
+            if file.set_aside_at_start
+        ]
+
+    def add(self, store: str, path: Path, now: int) -> None:
+        """The running node has set a file aside, and the core knows which blocks the new one lacks."""
+        self._waiting.append(_Waiting(path, store, (self._core.stores[store].stored or EMPTY).view.seq))
+        self.review()
+
+    def review(self) -> None:
+        """Call it after each write of a store."""
+        for each in [each for each in self._waiting if self._core.has_replaced(each.store, each.ring)]:
+            self._waiting.remove(each)
+            # Deleting a large file takes longer than the ring can wait.
+            threading.Thread(target=_delete, args=[each.path], name="vsync-delete", daemon=True).start()
+
+
+def _delete(path: Path) -> None:
+    try:
+        delete_database(path)
+    except OSError as error:
+        _log.error("write_failed", path=str(path), error=str(error))
+    else:
+        _log.info("copy_deleted", path=str(path))
