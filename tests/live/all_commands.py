@@ -40,6 +40,7 @@ OTHERS = [
     "vsync up --seeds @ --dir @", "vsync up --seeds a --address @ --dir @", "vsync up --seeds a --secret-file @",
     "vsync autopilot show", "vsync autopilot set --secret-file @", "vsync autopilot revoke",
     "vsync states export @ @.state", "vsync states import @", "vsync states discard @", "vsync states delete @",
+    "vsync states set @ --mode 660",
     "vsync states accept-loss",
 ]  # fmt: skip
 

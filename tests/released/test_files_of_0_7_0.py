@@ -22,7 +22,7 @@ from vsync.cluster.keystore.backup import read_backup
 from vsync.cluster.keystore.folder import Folder
 from vsync.core import flight_recorder
 from vsync.core.saved_state import stamp_and_content
-from vsync.replicas.admin import import_state, list_states
+from vsync.replicas.admin import ImportOptions, import_state, list_states
 from vsync.runtime.storage.state_directory import StateDirectory
 from vsync.services.states.catalog import Catalog
 from vsync.store import blocks
@@ -99,7 +99,7 @@ def test_a_node_has_all_facts_and_all_blocks_of_its_states(unpacked, part, node,
         assert [len(catalog.states[name].checkpoints) for name in ("sample/dict", "sample/journal")] == [2, 2]
         results = queue.SimpleQueue()
         for key in catalog.block_keys():
-            directory.opened_store("states").put(blocks.ReadBlock("states", key), results.put)
+            directory.opened_stores["states"].put(blocks.ReadBlock("states", key), results.put)
             assert blocks.key_of(blocks.place_of(key), results.get(timeout=LIMIT_S)) == key
 
 
@@ -151,7 +151,7 @@ def test_the_exports_are_imported_whole(unpacked, tmp_path):
     with Nodes(tmp_path, 1) as nodes, vsync.connect(nodes[1]) as client:
         for path in (unpacked("exports") / "exports").iterdir():
             with vsync.connect(nodes[1]) as importer:
-                import_state(importer, None, str(path), None, LIMIT_S)
+                import_state(importer, str(path), ImportOptions(), LIMIT_S)
         samples.check_dictionary_and_journal(client, BACKUP)
         rows, _ = list_states(client, LIMIT_S)
     assert {row["name"]: row["version"] for row in rows} == {"sample/dict": 0, "sample/journal": 2}

@@ -98,7 +98,11 @@ def test_the_rules_of_states_hold(user):
     assert bool(ask(CALLER, "states", "ls")["states"]) == is_user
     assert (ask(CALLER, "group", "join") == {}) == is_user
     assert ask(CALLER, "states", "follow", writer=b"x").get("exists", False) == is_user
-    for verb in ("discard", "accept_loss"):
+    for verb in ("discard", "set_access", "accept_loss"):
         assert (ask(CALLER, "states", verb).get("code") != "denied") == (user in ALLOWED["operators"])
+    if is_user:
+        ask(CALLER, "states", "follow", writer=b"x")
+        claim = ask(CALLER, "states", "claim", upload=b"v", owner=[1, 1])
+        assert (claim.get("code") != "denied") == (user in ALLOWED["operators"])
     generation = ask(OWNER, "states", "delete")["generation"]
     assert ask(CALLER, "states", "delete", generation=generation).get("existed", False) == is_user

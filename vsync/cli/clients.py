@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import grp
 import os
-import pwd
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
@@ -16,6 +14,7 @@ from vsync.cli.options import manage, print_json, url_option
 from vsync.client.client import Client, connect
 from vsync.cluster.keystore.ports import client_address
 from vsync.errors import ConfigError, NotConnected
+from vsync.helpers.accounts import user_and_group
 from vsync.helpers.text_table import say, show
 from vsync.types.node_list import parse_address
 
@@ -81,7 +80,7 @@ def add(
     from vsync.config.file import key_files
     from vsync.ipc.remote.key_changes import add_key
 
-    (uid, gid), target = _ids(user, group), Path(output or f"{name}.key")
+    (uid, gid), target = user_and_group(user, group), Path(output or f"{name}.key")
     if (client := _manager(url, file)) is not None:
         with client:
             rights = {"uid": uid, "gid": gid, "operator": operator}
@@ -256,31 +255,8 @@ def _key_list(file: str) -> Path:
 
 def _may_be_operator(user: str, secret: Path | None) -> bool:
     """The daemon's user is known by its right to read a secret: as the owner, or by its group."""
-    uid, gid = _ids(user, None)
+    uid, gid = user_and_group(user, None)
     if secret is None:
         return uid in (0, os.geteuid())
     state = secret.stat()
     return uid in (0, state.st_uid) or (gid == state.st_gid and bool(state.st_mode & 0o040))
-
-
-def _ids(user: str, group: str | None) -> tuple[int, int]:
-    try:
-        uid = int(user) if _is_id(user) else pwd.getpwnam(user).pw_uid
-    except (KeyError, ValueError):
-        raise ConfigError(
-            f"there is no user {user!r} on this host; specify an existing user, or a numeric id below 2**31"
-        ) from None
-    try:
-        if group is None:
-            return uid, pwd.getpwuid(uid).pw_gid
-        return uid, int(group) if _is_id(group) else grp.getgrnam(group).gr_gid
-    except (KeyError, ValueError):
-        if group is None:
-            return uid, uid
-        raise ConfigError(
-            f"there is no group {group!r} on this host; specify an existing group, or a numeric id below 2**31"
-        ) from None
-
-
-def _is_id(text: str) -> bool:
-    return text.isdecimal() and int(text) < 1 << 31

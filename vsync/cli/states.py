@@ -5,16 +5,22 @@ from __future__ import annotations
 import contextlib
 import os
 from collections.abc import Iterator
+from itertools import count
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import click
 
 from vsync.cli.options import daemon_options, print_json
 from vsync.client.client import Client, connect
+from vsync.helpers.accounts import user_and_group
 from vsync.helpers.files import replace_file
 from vsync.helpers.text import size_text
 from vsync.helpers.text_table import say, show_all
 from vsync.types.status.replicas import LOSSES, StateRow
+
+if TYPE_CHECKING:
+    from vsync.replicas.admin import Export
 
 WAIT_S = 10.0  #: for each request
 
@@ -31,7 +37,7 @@ def _connected(url: str | None) -> Iterator[Client]:
 
 @click.group()
 def states() -> None:
-    """List, export, import and delete replicated states."""
+    """List, export, import, change and delete replicated states."""
 
 
 @states.command()
@@ -72,7 +78,7 @@ def _cells(row: StateRow) -> tuple[object, ...]:
 @click.argument("file")
 @daemon_options
 def export(name: str, file: str, url: str | None, as_json: bool) -> int:
-    """Write the state NAME, with all confirmed writes, to FILE.
+    """Write the state NAME, with all confirmed writes, its owner and its permissions, to FILE.
 
     Programs may continue to write meanwhile. "vsync states import" reads the file, and so does "snapshot=" after
     a downgrade. The command overwrites an earlier export of the same state, but no other file. A state that has
@@ -84,6 +90,8 @@ def export(name: str, file: str, url: str | None, as_json: bool) -> int:
 
     target = Path(os.path.realpath(file))
     with writing(target):
+        if os.path.exists(file) and not os.path.isfile(file):  # replacing /dev/null would break the host
+            raise click.ClickException(f"{file} is not a regular file; choose a different one")
         has_content = target.exists() and target.stat().st_size > 0
         earlier = read(str(target), with_state=False) if has_content else None
     if has_content and (earlier is None or earlier.name != name):
@@ -115,22 +123,78 @@ def _permissions(_context: click.Context, _option: click.Parameter, text: str | 
     return None if text is None else int(text, 8)
 
 
+def _owner(_context: click.Context, _option: click.Parameter, text: str | None) -> tuple[int, int] | None:
+    if text is None:
+        return None
+    user, _, group = text.partition(":")
+    return user_and_group(user, group or None)
+
+
 @states.command("import")
 @click.argument("file", type=click.Path(exists=True, dir_okay=False))
-@click.option("--name", help="The name of the new state. The default is the name in the file.")
-@click.option("--mode", metavar="OCTAL", callback=_permissions, help="Its permissions. The default is 660.")
+@click.option("--name", help="The name of the state. The default is the name in the file.")
+@click.option("--owner", metavar="USER[:GROUP]", callback=_owner, help="Its owner. Only for operators.")
+@click.option("--mode", metavar="OCTAL", callback=_permissions, help="Its permissions.")
+@click.option("--replace", is_flag=True, help="If the state exists, save it to a file and then replace it.")
 @daemon_options
-def import_(file: str, name: str | None, mode: int | None, url: str | None, as_json: bool) -> int:
+def import_(
+    file: str, name: str | None, owner: tuple[int, int] | None, mode: int | None, replace: bool, url: str | None,
+    as_json: bool,
+) -> int:  # fmt: skip
     """Create a state from FILE, which is an export or a snapshot file of an earlier release.
 
-    The state must not exist, and belongs to the user who runs this command. Unlike "snapshot=", the command
-    needs no proof that the file is the newest, so it gives up any later writes.
+    The state gets the permissions in the export, and if an operator runs the command, also the owner. Otherwise
+    it belongs to you, with the permissions 660. The command needs no proof that the file is the newest, so it gives
+    up any later writes, and ends a loss of this state.
+
+    With --replace, running programs change to the imported data in one step, and never see an empty state. The
+    command first saves the previous state in the current directory, as NAME-OF-FILE.replaced. Writes that are
+    confirmed between these two steps are in neither. Only an operator changes the owner and the permissions.
     """
-    from vsync.replicas.admin import import_state
+    from vsync.cluster.setup.place import writing
+    from vsync.replicas.admin import ImportOptions, import_state
+
+    paths = (Path(f"{Path(file).name}.replaced{number if number > 1 else ''}").absolute() for number in count(1))
+    saved: list[Path] = []
+
+    def save_replaced(export: Export) -> None:
+        with writing(path := next(each for each in paths if not os.path.lexists(each))):
+            replace_file(path, b"".join(export.chunks), 0o600)
+        saved.append(path)
+        say(f"Saved the previous state in {path}.", err=True)
 
     with _connected(url) as client:
-        name = import_state(client, name, file, mode, WAIT_S)
-    print_json({"name": name}) if as_json else say(f"Imported {name!r}.")
+        options = ImportOptions(name, owner, mode, save_replaced if replace else None)
+        name, note = import_state(client, file, options, WAIT_S)
+    if as_json:
+        print_json({"name": name, "replaced": saved[0] if saved else None})
+    else:
+        say(f"Imported {name!r}.")
+    if note:
+        say(note, err=True)
+    return 0
+
+
+@states.command("set")
+@click.argument("name")
+@click.option(
+    "--owner", metavar="USER[:GROUP]", callback=_owner, help="The new owner. The default group is its own."
+)
+@click.option("--mode", metavar="OCTAL", callback=_permissions, help="The new permissions.")
+@daemon_options
+def set_(name: str, owner: tuple[int, int] | None, mode: int | None, url: str | None, as_json: bool) -> int:
+    """Change the owner or the permissions of the state NAME. Only for operators.
+
+    Programs that have it open, and may no longer use it, get an error. A table [group.NAME] in a node's
+    configuration still takes precedence.
+    """
+    from vsync.replicas.admin import ask
+
+    if owner is None and mode is None:
+        raise click.UsageError("specify --owner or --mode")
+    with _connected(url) as client:
+        ask(client, "set_access", {"group": name, "owner": owner, "permissions": mode}, WAIT_S)
+    print_json({"name": name}) if as_json else say(f"Changed {name!r}.")
     return 0
 
 

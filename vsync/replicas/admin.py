@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Sequence
 from io import BytesIO
 from typing import Any, NamedTuple
 
@@ -114,7 +114,11 @@ class Export(NamedTuple):
 
 def export_state(client: Client, name: str, timeout: float) -> Export:
     """Fetch a state from the nodes, while its members may continue to write."""
-    follower, blocks = _Follower(client, name, timeout), dict[bytes, bytes]()
+    return _export_with(_Follower(client, name, timeout), name)
+
+
+def _export_with(follower: _Follower, name: str) -> Export:
+    blocks: dict[bytes, bytes] = {}
     while True:
         try:
             return _export(follower, name, blocks)
@@ -142,50 +146,98 @@ def _export(follower: _Follower, name: str, blocks: dict[bytes, bytes]) -> Expor
         if not plan["last"]:
             place = plan["since"][0], plan["since"][1], plan["since"][2] + 1
             cluster, generation = plan["cluster"], tuple(plan["generation"])
-            chunks = exported(name, cluster, place, plan["version"], pieces[:split], queued, generation)
+            access = plan.get("access", ())  # a node of 0.7.0 does not tell it
+            chunks = exported(name, cluster, place, plan["version"], pieces[:split], queued, generation, access)
             return Export(chunks, cluster, generation, plan["lost"])
         plan = follower.follow(index=index, **history)
         if not plan["exists"] or "checkpoint" in plan:
             raise RequestFailed("again")
 
 
-def import_state(client: Client, name: str | None, path: str, permissions: int | None, timeout: float) -> str:
-    """Create a state from a file, whether or not that is the newest. Return its name, by default the file's."""
+class ImportOptions(NamedTuple):
+    """Each field that is ``None`` has the file's value."""
+
+    name: str | None = None
+    owner: tuple[int, int] | None = None  #: user and group
+    permissions: int | None = None
+    #: Allows replacing a state. It gets that state's export, and must store it before it returns.
+    save_replaced: Callable[[Export], None] | None = None
+
+
+def import_state(client: Client, path: str, options: ImportOptions, timeout: float) -> tuple[str, str]:
+    """Store the state of a file, whether or not that is the newest. Return its name, and a note for people."""
     try:
         file = read(path, with_state=True)
     except OSError as error:
         raise SnapshotError(f"{path} cannot be read: {error.strerror}") if error.errno else error from None
     if file is None or file.position is None:
         raise SnapshotError(f"{path} has no state: it is corrupt, is no snapshot, or was never saved")
-    name, content, upload = file.name if name is None else name, Imported.of(path, file), os.urandom(8)
-    follower = _Follower(client, name, timeout)
+    name = file.name if options.name is None else options.name
+    upload = _Import(_Follower(client, name, timeout), name, options.save_replaced)
+    answer, note = upload.follow(), ""
+    owner, permissions = (None, None) if file.access is None else (file.access[:2], file.access[2])
+    if not answer.get("may_set_owner"):
+        if options.owner:
+            raise RequestFailed(
+                "denied", "only an operator can choose the owner, and only at a node of 0.8.0 or later"
+            )
+        if owner is not None and owner != (os.geteuid(), os.getegid()):
+            note = f"The file's owner is {owner[0]}:{owner[1]}. An operator can restore that with vsync states set."
+        owner, permissions = None, None if answer["exists"] else permissions
+    upload.run(Imported.of(path, file), answer["since"], options.owner or owner, options.permissions or permissions)
+    return name, note
 
-    def follow() -> Answer:
-        if (answer := follower.follow())["exists"]:
-            raise RequestFailed("exists", f"the state {name!r} exists; delete it first, or choose another name")
+
+class _Import:
+    """Programs see the previous state, or none, until the last step begins the new generation."""
+
+    def __init__(self, follower: _Follower, name: str, save_replaced: Callable[[Export], None] | None) -> None:
+        self._follower, self._name, self._save_replaced = follower, name, save_replaced
+        self._upload = os.urandom(8)
+
+    def follow(self) -> Answer:
+        answer = self._follower.follow()
+        if answer["exists"] and self._save_replaced is None:
+            remedy = "add --replace, which first saves it to a file, or choose another name"
+            raise RequestFailed("exists", f"the state {self._name!r} exists; {remedy}")
         return answer
 
-    def step(verb: str, **args: Any) -> None:
+    def run(self, content: Imported, since: Place, owner: tuple[int, int] | None, permissions: int | None) -> None:
+        count = extra = 0
+        try:
+            self._step("claim", permissions=permissions, **{"owner": owner} if owner else {})
+            for piece, is_extra in pieces_of(Contents(content.state, content.queued)):
+                self._step("piece", number=count, data=piece, first=True)
+                count, extra = count + 1, extra + is_extra
+            if self._save_replaced is not None and (replaced := self.follow())["exists"]:
+                self._save_replaced(_export_with(self._follower, self._name))
+                self._set_access(replaced.get("access"), owner, permissions)
+            origin = {"since": since, "resumed": True, "imported": True}
+            self._step("begin", pieces=count, extra=extra, version=content.version, **origin)
+        except RequestFailed:  # after other errors the session closes, which releases the claim too
+            with contextlib.suppress(RequestFailed):
+                self._step("abandon")
+            raise
+
+    def _set_access(
+        self, before: Sequence[int] | None, owner: tuple[int, int] | None, permissions: int | None
+    ) -> None:
+        """This comes first, so that nobody can read the new data under the old permissions."""
+        is_same = before is not None and owner in (None, tuple(before[:2])) and permissions in (None, before[2])
+        if (owner or permissions) and not is_same:
+            self._repeat("set_access", owner=owner, permissions=permissions)
+
+    def _step(self, verb: str, **args: Any) -> None:
+        self._repeat(verb, upload=self._upload, **args)
+
+    def _repeat(self, verb: str, **args: Any) -> None:
         while True:
             try:
-                follower.ask(verb, upload=upload, **args)
+                self._follower.ask(verb, **args)
                 return
             except RequestFailed as error:
                 if error.code != "again":
                     raise
-            if verb == "begin" and follower.follow().get("checkpoint", {}).get("id") == upload:
+            if verb == "begin" and self._follower.follow().get("checkpoint", {}).get("id") == self._upload:
                 return
-            follow()
-
-    since, count, extra = follow()["since"], 0, 0
-    try:
-        step("claim", permissions=permissions)
-        for piece, is_extra in pieces_of(Contents(content.state, content.queued)):
-            step("piece", number=count, data=piece, first=True)
-            count, extra = count + 1, extra + is_extra
-        step("begin", pieces=count, extra=extra, version=content.version, since=since, resumed=True, imported=True)
-    except RequestFailed:
-        with contextlib.suppress(RequestFailed):
-            step("abandon")
-        raise
-    return name
+            self.follow()

@@ -49,11 +49,13 @@ class Peer(NamedTuple):
     process: Process
     version: int
     rank: Rank | None  #: of the file that it could import
+    makes_offers: bool = False  #: Its library answers the questions of ``vsync.replicas.offers``.
 
 
 def member_data(version: int, rank: Rank | None) -> bytes:
     """Return the data with which a member joins the group."""
-    return MEMBER_DATA + bytes(msgpack.packb((version, rank, ())))  # the library of 0.7.0 demands a third field
+    fields = version, rank, (), True  # the library of 0.7.0 demands the third one, and ignores the fourth
+    return MEMBER_DATA + bytes(msgpack.packb(fields))
 
 
 def describe(processes: Iterable[Process]) -> str:
@@ -163,6 +165,7 @@ class Asker:
 
 def _peer(process: Process, data: bytes) -> Peer:
     try:
-        return Peer(process, *unpacked(data[len(MEMBER_DATA) :], _DATA)[:2])
+        version, rank, *more = unpacked(data[len(MEMBER_DATA) :], _DATA)
     except (ValueError, TypeError):
         return Peer(process, 0, None)
+    return Peer(process, version, rank, more[1:2] == [True])

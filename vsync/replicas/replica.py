@@ -203,9 +203,10 @@ class Replica(BaseReplica):
     def resume(self, timeout: float | None = None) -> None:
         """Accept the loss of the newest state, so that all members continue from the best available copy.
 
-        That is the newest of the stored state, this member's copy, and the ``snapshot`` files of the members that
-        are present. Without any, the state begins with this program's ``save``. Call this after
-        :exc:`~vsync.StateLost`. In all other respects, it behaves like :meth:`~vsync.Replica.sync`.
+        That is the newest of the stored state, and the copies and ``snapshot`` files of the members that are
+        connected. The call waits until each of them has said which copy it has. Without any copy, the state begins
+        with this program's ``save``. Call this after :exc:`~vsync.StateLost`. It raises that again if another
+        program has created the lost state anew. In all other respects, it behaves like :meth:`~vsync.Replica.sync`.
         """
         run_blocking(self._resume(timeout))
 

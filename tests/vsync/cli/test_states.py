@@ -1,8 +1,11 @@
 """``vsync states`` at an embedded node."""
 
+import contextlib
 import json
+import os
 import shutil
 import tempfile
+import threading
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
@@ -73,7 +76,7 @@ def text_of(node, name):
 def test_an_export_is_imported_with_its_log_and_its_version(node, command):
     assert command("export", "log", "file", "--json").json["bytes"] == Path("file").stat().st_size
     assert Path("file").stat().st_mode & 0o777 == 0o600
-    assert command("import", "file", "--name", "copy", "--mode", "640", "--json").json == {"name": "copy"}
+    assert command("import", "file", "--name", "copy", "--mode", "640", "--json").json["name"] == "copy"
     rows = command("ls", "--json").json["states"]
     assert [(row["name"], row["permissions"], row["version"]) for row in rows] == [
         ("copy", 0o640, 2),
@@ -97,6 +100,59 @@ def test_an_export_has_all_blocks_and_pieces_and_the_writes_that_raised(node, co
     command("export", "large", "file")
     command("import", "file", "--name", "copy")
     assert text_of(node, "copy") == log.text
+
+
+def access_of(command, name):
+    (row,) = [row for row in command("ls", "--json").json["states"] if row["name"] == name]
+    return row["owner"], row["group"], row["permissions"]
+
+
+@pytest.mark.parametrize("replaces", [False, True])
+def test_a_state_returns_with_its_owner_and_its_permissions(node, command, replaces):
+    command("set", "log", "--owner", "1234:56", "--mode", "600")
+    command("export", "log", "file")
+    command("set", "log", "--owner", "7:8", "--mode", "666") if replaces else command("delete", "log")
+    command("import", "file", "--replace")
+    assert access_of(command, "log") == (1234, 56, 0o600)
+    command("import", "file", "--name", "other", "--owner", "7:8")
+    assert access_of(command, "other") == (7, 8, 0o600)
+
+
+def test_set_changes_only_what_it_names(node, command):
+    command("set", "log", "--owner", "1234:56")
+    assert access_of(command, "log") == (1234, 56, 0o660)
+    command("set", "log", "--mode", "640")
+    assert (access_of(command, "log"), text_of(node, "log")) == ((1234, 56, 0o640), b"ab")
+
+
+def test_a_replacement_saves_the_state_and_running_members_follow(node, command):
+    command("export", "log", "file")
+    log = Log()
+    with log.open(node, "log", version=2) as replica:
+        for file, write in (("file.replaced", b"c"), ("file.replaced2", b"d")):
+            replica.write(write, WAIT)
+            assert command("import", "file", "--replace", "--json").json["replaced"] == str(Path(file).absolute())
+            replica.sync(WAIT)
+            assert log.text == b"ab"
+    for file, text in (("file.replaced", b"abc"), ("file.replaced2", b"abd")):
+        command("import", file, "--name", file)
+        assert text_of(node, file) == text
+
+
+def test_a_state_that_cannot_be_saved_is_not_replaced(node, command, monkeypatch):
+    def disk_is_full(*_):
+        raise OSError(28, "No space left on device")
+
+    Path("file").write_bytes(b"".join(exported("log", "", (1, 1, 1), 0, [b"other"], [])))
+    monkeypatch.setattr(states, "replace_file", disk_is_full)
+    assert "No space" in command("import", "file", "--replace", code=1).err
+    assert text_of(node, "log") == b"ab"
+
+
+def test_an_export_replaces_no_pipe(node, command):
+    os.mkfifo("pipe")
+    command("export", "log", "pipe", code=1)
+    assert Path("pipe").is_fifo()
 
 
 def test_the_listing(node, command):
@@ -167,7 +223,8 @@ def test_bad_input_changes_nothing(node, command):
         ["export", "unknown", "new"], ["export", "", "new"], ["delete", ""], ["delete", "n" * 129],
         ["discard", "unknown"], ["discard", "log"], ["import", "file"], ["import", "truncated", "--name", "new"],
     ]  # fmt: skip
-    wrong = [["import", "missing"], ["import", "."], ["delete", "\udcff"]]
+    refused += [["set", "unknown", "--mode", "600"], ["set", "log", "--owner", "no such user"]]
+    wrong = [["set", "log"], ["import", "missing"], ["import", "."], ["delete", "\udcff"]]
     wrong += [["import", "file", "--name", "new", "--mode", mode] for mode in ("400", "6x0", "")]
     before = command("ls", "--json").json
     for code, commands in ((1, refused), (2, wrong)):
@@ -199,6 +256,8 @@ def test_another_user_has_only_the_states_that_it_may_use(daemon, command):
     Path("public").chmod(0o644)
     with as_nobody():
         for words in (["export", "log", "new"], ["delete", "log"], ["discard", "open"], ["accept-loss"]):
+            assert command(*words, code=1).err
+        for words in (["set", "open", "--mode", "600"], ["import", "public", "--name", "own", "--owner", "0"]):
             assert command(*words, code=1).err
         assert "Permission denied" in command("import", "private", "--name", "own", code=1).err
         command("import", "public", code=1)
@@ -248,6 +307,27 @@ def test_after_an_override_an_export_warns_and_accept_loss_resumes_all(folder, c
                 text_of(node, name)
         assert command("accept-loss", "--json").json == {"had_loss": True}
         assert (text_of(node, "log"), text_of(node, "new")) == (b"a", b"")
+
+
+def test_a_restarting_program_is_served_nothing_but_the_import_that_replaces_a_lost_state(folder, command):
+    def restart_until_served():
+        while not served:
+            with contextlib.suppress(vsync.StateLost):
+                served.append(text_of(node, "log"))
+
+    peers = (replace(CONFIG.peers[0], votes=1), CONFIG.peers[1])
+    Path("file").write_bytes(b"".join(exported("log", "", (1, 1, 1), 0, [b"exported"], [])))
+    with started(folder, peers) as node, Log(b"old").open(node, "log") as replica:
+        override(node)
+        replica.resume(WAIT)
+    with started(folder, peers) as node:
+        override(node)
+        assert "--replace" in command("import", "file", code=1).err
+        served, program = [], threading.Thread(target=restart_until_served, daemon=True)
+        program.start()
+        command("import", "file", "--replace")
+        program.join(WAIT)
+    assert served == [b"exported"]
 
 
 def test_a_command_that_times_out_names_the_obstacle(node, command, monkeypatch):

@@ -13,6 +13,9 @@ from tests.lab.ring.states.mutants import MUTANTS
 from tests.lab.ring.states.plan import Plan
 from tests.lab.ring.states.world import World
 from tests.mutation import fails_with, named, reverted
+from vsync.core.core import Core
+from vsync.replicas import origin
+from vsync.services.states import service
 from vsync.services.states.log import Log
 from vsync.types.views import QuorumConfig
 
@@ -114,6 +117,113 @@ def test_after_most_disks_are_lost_calls_raise_until_resume(begin):
     operator.guarantee.copy_lost()
     operator.start([a, b, c])
     assert [outcome(operator, a, verb) for verb in ("read", "resume", "write")] == ["StateLost", "ok", "ok"]
+
+
+def lose_all_copies(operator):
+    """Return a member that has seen a write, and keeps running."""
+    world, (a, *_) = operator.world, operator.hosts
+    member = world.program_at(a, is_new=True)
+    assert result(world, member, "write") == "ok"
+    for program in [each for each in world.programs if each is not member]:
+        program.kill()
+    for host in operator.hosts:
+        host.crash()
+    for host in operator.hosts:
+        host.lose_copies()
+    operator.guarantee.copy_lost()
+    operator.start(operator.hosts)
+    return member
+
+
+def result(world, program, verb):
+    call = world.call(program, verb)
+    world.wait(10, lambda: call.outcome)
+    return call.outcome
+
+
+@fails_with(
+    reverted(origin.Origin._resume, "missing := self.offers.missing()", "missing := []"),
+    reverted(origin.Origin._resume, "if holder is not None and", "if False and"),
+)
+def test_resume_continues_with_the_copy_of_another_member(begin):
+    operator, _, b, _ = begin()
+    world, member = operator.world, lose_all_copies(operator)
+    seen, newcomer = list(member.copy.numbers), world.program_at(b, is_new=True)
+    assert result(world, member, "read") == "StateLost"
+    assert [result(world, each, verb) for each, verb in ((newcomer, "resume"), (member, "read"))] == ["ok", "ok"]
+    assert newcomer.copy.numbers == member.copy.numbers == seen != []
+
+
+@fails_with(
+    reverted(
+        origin.is_deleted, 'answer.get("whole_since", 0)', '(0 if answer["exists"] else answer["whole_since"])'
+    ),
+    reverted(origin.is_created_again, "known is not None", "False"),
+)
+def test_a_member_keeps_its_copy_if_another_program_creates_the_lost_state_again(begin):
+    operator, a, b, _ = begin()
+    world, member = operator.world, lose_all_copies(operator)
+    seen = list(member.copy.numbers)
+    assert result(world, member, "read") == "StateLost"
+    for verb in ("accept_loss", "write"):
+        call = world.command(b, verb) if verb != "write" else world.call(world.program_at(b, is_new=True), verb)
+        assert world.wait(10, lambda call=call: call.outcome == "ok")
+    world.wait(2)
+    assert [result(world, member, verb) for verb in ("read", "resume")] == ["StateLost"] * 2
+    deletion = world.command(a, "delete")
+    assert world.wait(10, lambda: deletion.outcome == "ok")
+    assert (result(world, member, "resume"), member.copy.numbers) == ("ok", seen)
+
+
+@fails_with(reverted(service.StateService._unavailable_checkpoint, "return newest if", "return b'' if"))
+def test_the_older_checkpoint_replaces_one_that_is_corrupt_on_all_disks(begin):
+    operator, a, b, _ = begin(BLOCKS | {"vsync.services.states.quotas.LEAST_LOG": 1})
+    assert [outcome(operator, a, "write") for _ in range(3)] == ["ok"] * 3
+    operator.world.wait(1)
+    cut_power(operator, [])
+    state = a.core.states.log.catalog.states["dictionary-0"]
+    for host in operator.hosts:
+        host.blocks[state.keys_of(state.checkpoints[1].upload)[0]] = b"corrupt"
+        operator.world.corrupted.add(host)
+    operator.start(operator.hosts)
+    assert outcome(operator, b, "read", 40) == "ok"  # the ledger demands all writes
+
+
+@fails_with(reverted(service._older_members, "< release", "< b''"))
+def test_the_permissions_of_a_state_do_not_change_beside_a_node_of_the_last_release(begin):
+    for is_former, expected in ((False, "ok"), (True, "older_node")):
+        operator, a, _, _ = begin(is_former=is_former)
+        call = operator.world.command(a, "set_access")
+        operator.world.wait(10, lambda call=call: call.outcome)
+        assert call.outcome == expected
+
+
+@fails_with(reverted(Core.has_replaced, "return ring >= max(", "return 0 <= max("))
+def test_a_file_that_was_set_aside_is_not_given_up_after_a_loss(begin):
+    operator, a, b, c = begin()
+    ring = a.view.id.seq
+    cut_power(operator, [])
+    for host in (a, b):
+        host.lose_copies()
+    operator.guarantee.copy_lost()
+    operator.start([a, b, c])
+    assert outcome(operator, a, "resume") == "ok"
+    assert operator.world.wait(2, lambda: a.core.stores["states"].is_complete)
+    assert not a.core.has_replaced("states", ring)
+
+
+@fails_with(reverted(Core.has_replaced, "not self.stores[store].is_complete or ", ""))
+def test_a_file_that_was_set_aside_is_given_up_once_the_disk_has_a_complete_copy(begin):
+    operator, a, b, _ = begin()
+    ring = a.view.id.seq
+    operator.kill([a])
+    a.lose_copies()
+    operator.spoil([a], HUNG)
+    operator.start([a])
+    assert outcome(operator, a, "read") == outcome(operator, b, "write") == "ok"
+    assert not a.core.has_replaced("states", ring)
+    operator.repair([a])
+    assert operator.world.wait(2, lambda: a.core.has_replaced("states", ring))
 
 
 @pytest.mark.parametrize(

@@ -45,8 +45,8 @@ _BY_HAND = {
     "clock_differs": ("set_clock", "synchronize the clocks with NTP; leases do not depend on them"),
     "copy_incomplete": (
         "wait",
-        "replace no other disk until {nodes} has fetched them; if no node has them, delete the state that does not "
-        "load (vsync states delete)",
+        "replace no other disk until {nodes} has fetched them; if no node has them, export all states, and import "
+        "again those that are damaged (vsync states import --replace)",
     ),
     "copy_not_written": ("repair_disk", "free space on that disk, or repair it (dmesg on {nodes})"),
     "corosync_timers": ("look", "raise the timers as shown, or lower those of corosync"),

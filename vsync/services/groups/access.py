@@ -68,7 +68,7 @@ class Rules:
         stored = self.stored(name)
         if (access := self._obstacle(who, wanted, name, () if stored is None else (stored,))) is None:
             return ""
-        remedy = "Use another name, or let an operator grant read and write access in [group.NAME]"
+        remedy = "Use another name, or let an operator grant access with vsync states set, or in [group.NAME]"
         return f"user {who.uid} may not use the state {name!r}: it has {access}. {remedy}"
 
     def check_permissions(self, name: str, permissions: int | None) -> None:
@@ -76,7 +76,7 @@ class Rules:
         stored = self.stored(name)
         if stored and permissions not in (None, stored.permissions) and not self.configured(name):
             text = f"the state {name!r} exists with {stored}, so it cannot be given {permissions:04o}"
-            raise RequestFailed("denied", f"{text}; omit permissions, or delete the state")
+            raise RequestFailed("denied", f"{text}; omit permissions, or change them with vsync states set")
 
     def _obstacle(self, who: Credentials, wanted: int, name: str, own: Collection[Access]) -> Access | None:
         if who.is_operator(self._owner):

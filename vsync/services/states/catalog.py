@@ -70,7 +70,7 @@ class Catalog:
         self._here = NOWHERE
         self._handlers: Sequence[Callable[..., Change]] = (
             self._write, self._verdict, self._claim, self._piece, self._seal, self._begin, self._resume,
-            self._discard, self._delete, self._accept, self._marks,
+            self._discard, self._delete, self._accept, self._marks, self._set_access,
         )  # fmt: skip
         self._parse()
 
@@ -306,6 +306,15 @@ class Catalog:
         if has_past or self.doubt or name in self.pasts:
             self._clear(name, since)
         return Change({"existed": generation != NOWHERE}, reset=[name])
+
+    def _set_access(self, name: str, generation: Place, access: Any) -> Change:
+        """The reset makes each member follow again, and its node then checks whether it still may."""
+        state = self.existing(name)
+        if state is None or state.generation != generation:
+            raise _outdated()
+        state.access = Access(*access)
+        self._touch(name)
+        return Change({}, reset=[name])
 
     def _accept(self, _: str, whole_since: int) -> Change:
         """Accept the loss in the ring ``whole_since`` for all names. What 0.6.0 has used is decided by name."""

@@ -14,6 +14,8 @@ from vsync.helpers.shapes import COUNT, PAIR, fits
 #: No installed service may have this tag.
 TAG = 0
 WRITE, VERDICT, CLAIM, PIECE, SEAL, BEGIN, RESUME, DISCARD, DELETE, ACCEPT, MARKS = range(11)
+#: A node of 0.7.0 would skip this kind, and its catalog would differ. So no member of the view may be one.
+SET_ACCESS = 11
 
 Place = tuple[int, int, int]  #: the id of a ring, and a position in it
 NOWHERE: Place = (0, 0, 0)
@@ -39,6 +41,7 @@ _FIELDS = {
     DELETE: (PLACE, PLACE, bool),
     ACCEPT: (COUNT,),
     MARKS: ([(str, PLACE)], bool),
+    SET_ACCESS: (PLACE, ACCESS),
 }
 _HEAD = (PAIR, COUNT, range(len(_FIELDS)), str, tuple)
 

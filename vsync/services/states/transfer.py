@@ -10,6 +10,7 @@ import zlib
 from collections import OrderedDict, deque
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
+from typing import Any
 
 from vsync.store.store import REPAIR_US
 from vsync.wire.store_frames import Fetch, Part, StateFrame
@@ -58,7 +59,7 @@ class Fetcher:
         """Ask for the rows as of this position or a later one."""
         self._begin(ROWS, least, now)
 
-    def fetch_blocks(self, lacking: Iterable[OrderedDict[bytes, None]], now: int) -> None:
+    def fetch_blocks(self, lacking: Iterable[OrderedDict[bytes, Any]], now: int) -> None:
         """Ask for the first of these blocks. One that nobody supplies is moved to the end."""
         lacking = list(lacking)
         for key, wanted in list(self.wanted.items()):

@@ -30,6 +30,7 @@ _SHORT = {
     "vsync.services.nodes.DISK_PATIENCE_US": 300_000,
     "vsync.services.states.service.UPLOAD_US": 600_000,
     "vsync.services.states.log.READ_US": 100_000,
+    "vsync.services.states.log.OVERDUE_US": 150_000,
     "vsync.replicas.link.LONGEST_PAUSE_S": 0.1,
     "vsync.replicas.applier.SILENT_S": 0.15,
     "vsync.replicas.member.SAVE_AGAIN_S": 0.3,

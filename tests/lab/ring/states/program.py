@@ -173,16 +173,17 @@ class Program:
             isinstance(error, TimeoutError | NotConnected | ResultLost)
             or (isinstance(error, Diverged) and "risky" in world.plan.traits)
             or (isinstance(error, NotMember) and (self.is_closing or self.ledger.has_deletions))
-            or (isinstance(error, NotMember) and world.guarantee.cause)  # another has created it after a loss
             or (code == "quota" and MB in world.plan.budgets)
             or (code == "no_space" and world.has_had_full_disks)
         ):
             raise Violation("STATE-ERROR", f"{self} gets {error!r}") from error
 
     async def command(self, verb: str) -> str:
-        """Delete, discard or accept a loss. Like the real commands, repeat the request while the node says so."""
+        """Give an administrative command. Like the real ones, repeat the request while the node says so."""
         before, outcome = self.ledger.known(), "NotConnected"
         args: dict[str, object] = {} if verb == "accept_loss" else {"group": self.ledger.name}
+        if verb == "set_access":
+            args["permissions"] = self.world.rng.choice([0o660, 0o666])
         self.ledger.has_deletions |= verb == "delete"
         self.ledger.permits += verb == "delete"  # once, however often it is repeated
         for _ in range(6):

@@ -201,7 +201,7 @@ class World(Stage):
         )
         trait = trait if trait in self.plan.traits and rng.random() < 0.7 else ""
         if trait in ("delete", "discard"):
-            self.command(host, trait)
+            self.command(host, trait if trait == "delete" else rng.choice(["discard", "discard", "set_access"]))
             return
         program, lease = self.program_at(host, is_new=rng.random() < 0.1), self.timing.lease
         if trait == "stuck" and program.session is not None:

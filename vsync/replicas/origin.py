@@ -1,0 +1,116 @@
+"""What a member does when the nodes have no state for it, or one that may lack writes.
+
+A state begins by itself only from its creator's ``save``, and only if nothing shows that it has existed before.
+All else needs ``resume``, because nothing proves that a snapshot file or a member's copy is the newest.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+from vsync.replicas.importing import Imported, Source, order_of
+from vsync.replicas.link import NOWHERE, Answer, Link, Place, Rank, describe
+from vsync.replicas.offers import ASK, TAKE_OVER, Offers, Reach
+from vsync.types.status.replicas import LOSSES
+
+RESUME = "resume"  #: asks the member with the best file to resume
+
+_FILE = "a snapshot file shows that the state has existed, but it has not been imported"
+_BEHIND = "the nodes lack writes that this member has seen"
+_LOST = (
+    "confirmed writes to {!r} may be missing, because {}. Call resume() to continue from the best available copy"
+)
+_CREATED_AGAIN = (
+    "the nodes have lost {!r}, and another program has created it again. This member keeps its old copy. To use "
+    "the new state, open it again. To store the old copy instead, delete the new state and call resume()"
+)
+
+
+class Step(NamedTuple):
+    """What to do next. If all fields are empty, the member resumes the stored state."""
+
+    file: Imported | None = None  #: Begin a generation with this ..
+    own: bool = False  #: .. or with the program's ``save``.
+    waits: str = ""  #: for people
+    lost: str = ""  #: the text of ``StateLost``
+
+
+def stored_reach(answer: Answer) -> Reach:
+    """Return how far the nodes' copy reaches. Every other copy reaches further than a missing one."""
+    return (tuple(answer["generation"]), answer["index"]) if answer["exists"] else (NOWHERE, 0)
+
+
+def is_deleted(known: Place | None, answer: Answer) -> bool:
+    """True if the generation that a member has followed is gone, and no loss explains that."""
+    # A node of 0.7.0 reports no losses for a state that exists.
+    return known is not None and _is_gone(known, answer) and known[0] >= answer.get("whole_since", 0)
+
+
+def is_created_again(known: Place | None, answer: Answer) -> bool:
+    """Unless ``is_deleted``: True if an unrelated state has taken the name of a lost one."""
+    return known is not None and _is_gone(known, answer) and answer["exists"] and not answer["lost"]
+
+
+def _is_gone(known: Place, answer: Answer) -> bool:
+    return not answer["exists"] or (tuple(answer["generation"]) != known and not answer["is_resumed"])
+
+
+class Origin:
+    """``source`` has the files that ``snapshot`` names."""
+
+    def __init__(self, link: Link, source: Source | None) -> None:
+        self.offers = Offers(link)
+        self._link, self._source = link, source
+
+    def decide(self, answer: Answer, known: Place | None, own: Reach | None, resumes: bool) -> Step:
+        """``known``: the generation that the member has followed. ``own``: its copy, if it could save one."""
+        source, peers, name = self._source, self._link.peers.values(), self._link.group.name
+        if is_created_again(known, answer):  # each has writes that the other lacks, so only a person can choose
+            return Step(lost=_CREATED_AGAIN.format(name))
+        if source is not None:
+            source.scan()
+        if not answer["exists"] and known is None:
+            has_file = (source is not None and source.has_sign) or any(peer.rank for peer in peers)
+            if not answer["lost"] and not (has_file and tuple(answer["cleared"]) == NOWHERE):
+                return Step(own=True)
+        if answer["uploading"]:
+            return Step(waits="another member is still storing the state")
+        if resumes:
+            return self._resume(answer, known, own)
+        return Step(lost=_LOST.format(name, LOSSES.get(answer["lost"], _BEHIND if known else _FILE)))
+
+    def _resume(self, answer: Answer, known: Place | None, own: Reach | None) -> Step:
+        """Continue from the newest of the stored state, and the copies and files of all members."""
+        link, stored = self._link, stored_reach(answer)
+        if missing := self.offers.missing():
+            link.tell_others(ASK, missing)
+            asked = describe(link.peers[key].process for key in missing)
+            return Step(waits=f"it has asked {asked} for a newer copy")
+        offered, holder = self.offers.best() or (stored, None)
+        floor = max(tuple(answer["cleared"]), stored[0], offered[0], known or NOWHERE)
+        if (step := self._resume_file(answer["cluster"], floor)) is not None:
+            return step
+        if holder is not None and offered > max(stored, own or stored):
+            link.tell_others(TAKE_OVER, [holder])
+            return Step(waits=f"it has asked {describe([link.peers[holder].process])} to store its newer copy")
+        return Step(own=not answer["exists"] or (own is not None and own > stored))
+
+    def _resume_file(self, cluster: str, floor: Place) -> Step | None:
+        """Return ``None`` if no member has a file that is newer than ``floor``."""
+        is_newer = _newer_than(cluster, floor)
+        own = self._source.best(cluster, is_newer) if self._source is not None else None
+        others = [
+            order_of(peer.rank, cluster) for peer in self._link.peers.values() if peer.rank and is_newer(peer.rank)
+        ]
+        if others and (own is None or max(others) > order_of(own.rank, cluster)):
+            self._link.tell_others(RESUME)
+            return Step(waits="it has asked the member with the newest snapshot file to resume")
+        return None if own is None else Step(own)
+
+
+def _newer_than(cluster: str, floor: Place) -> Callable[[Rank], bool]:
+    """Positions in another cluster cannot be compared, and an export is never newer than its state."""
+    return lambda rank: (
+        rank[1] != NOWHERE and (floor == NOWHERE or (rank[0] == cluster and not rank[3] and rank[1] > floor))
+    )
