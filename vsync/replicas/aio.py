@@ -151,14 +151,17 @@ class AsyncReplica(BaseReplica):
         runtime.tasks[0].add_done_callback(partial(_stop_if_never_started, driver))
         return self
 
-    async def write(self, data: bytes, timeout: float | None = None, *, version: int = 0) -> Any:
+    async def write(
+        self, data: bytes, timeout: float | None = None, *, version: int = 0, shrinks: bool = False
+    ) -> Any:
         """Apply a write at all members and return its result, like :meth:`vsync.Replica.write`."""
-        return result_of(await self._write(data, timeout, version))
+        return result_of(await self._write(data, timeout, version, shrinks))
 
-    def submit(self, data: bytes, *, version: int = 0) -> asyncio.Future[Any]:
+    def submit(self, data: bytes, *, version: int = 0, shrinks: bool = False) -> asyncio.Future[Any]:
         """Start a write, like :meth:`vsync.Replica.submit`. Cancelling the returned future withdraws the write."""
         future = _Answer(loop=asyncio.get_running_loop())
-        future.on_cancel = self._calls.start(Calls.checked(data), future.settle, version, is_submitted=True).give_up
+        call = self._calls.start(Calls.checked(data), future.settle, version, is_submitted=True, shrinks=shrinks)
+        future.on_cancel = call.give_up
         return future
 
     async def sync(self, timeout: float | None = None) -> None:

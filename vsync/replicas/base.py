@@ -79,9 +79,9 @@ class BaseReplica:
             )
         return self._running
 
-    async def _write(self, data: bytes, timeout: float | None, version: int = 0) -> Reply:
+    async def _write(self, data: bytes, timeout: float | None, version: int = 0, shrinks: bool = False) -> Reply:
         self._check_caller()
-        return await self._driver.call(Calls.checked(data), seconds_to_wait(timeout), version)
+        return await self._driver.call(Calls.checked(data), seconds_to_wait(timeout), version, shrinks)
 
     async def _sync(self, timeout: float | None) -> None:
         self._check_caller()

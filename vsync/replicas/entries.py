@@ -203,8 +203,13 @@ def update_arguments(source: Any, keywords: dict[str, Any], timeout: object) -> 
 
 
 def only_removes(write: bytes) -> bool:
-    """True for ``CLEAR`` and for a plain deletion, which a dictionary above its limit still needs."""
-    return write == CLEAR or (write[0] == _PAIR and write[-1] == _NIL and msgpack.unpackb(write)[1] is None)
+    """True if a write sets no key. A dictionary above its limit still needs these."""
+    if write[0] == _BULK:
+        return write == CLEAR or all(new is None for _, new in msgpack.Unpacker(BytesIO(write[len(_UPDATE) :])))
+    if write[0] == _PAIR and write[-1] != _NIL:  # the usual write is not unpacked
+        return False
+    row = msgpack.unpackb(write)
+    return (row[0] if len(row) == 1 else row)[1] is None
 
 
 def _equal(one: bytes | None, other: bytes | None) -> bool:

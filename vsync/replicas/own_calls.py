@@ -38,6 +38,7 @@ class Call:
     done: Callable[[Any, Exception | None], None]
     version: int
     has_timeout: bool
+    shrinks: bool = False  #: The program has declared that this write only removes something.
     is_over: bool = False  #: It is answered, or nobody waits for it.
     index: int | None = None  #: the entry that has this write, or that this read must see
     after: list[Call] | None = None  #: A read waits for the writes that were submitted before it.
@@ -162,10 +163,13 @@ class Outbox:
         args = {
             "serial": batch.serial, "seen": batch.seen, "writes": writes, "saved": batch.has_saved,
             "version": max((call.version for call in calls), default=0),
-            "shrinks": self._is_dictionary and all(map(only_removes, writes)),
+            "shrinks": all(map(self._shrinks, calls)),
         }  # fmt: skip
         self._gathering.sent()
         self._writer.ask("write", args, partial(self._on_stored, batch), on_refusal)
+
+    def _shrinks(self, call: Call) -> bool:
+        return call.shrinks or (self._is_dictionary and only_removes(call.data))
 
     def _take(self) -> list[Call]:
         taken: list[Call] = []
@@ -209,8 +213,8 @@ class Outbox:
         if batch.forms:
             batch.is_withdrawn = True
             return
-        spares_removals = self._is_dictionary and error.code == "quota"
-        refused = [call for call in batch.calls if not (spares_removals and only_removes(call.data))] or batch.calls
+        spares_removals = error.code in ("quota", "no_space")
+        refused = [call for call in batch.calls if not (spares_removals and self._shrinks(call))] or batch.calls
         self._batch = None
         self.fail(refused, partial(RequestFailed, error.code, f"nothing was written: {error.message}"))
 

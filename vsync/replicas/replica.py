@@ -143,7 +143,7 @@ class Replica(BaseReplica):
         self._running = Driver(runtime, group, redial, options)
         runtime.spawn(self._driver.run())
 
-    def write(self, data: bytes, timeout: float | None = None, *, version: int = 0) -> Any:
+    def write(self, data: bytes, timeout: float | None = None, *, version: int = 0, shrinks: bool = False) -> Any:
         """Apply a write at all members, and wait until a quorum of the nodes has it on disk.
 
         This method raises any exception that ``apply`` raises, and the exceptions of :meth:`~vsync.Replica.sync`.
@@ -154,6 +154,8 @@ class Replica(BaseReplica):
             data: The bytes to pass to ``apply``. The limit is 1 MiB minus 128 bytes.
             timeout: How many seconds to wait. ``None`` sets no limit.
             version: The version that a member needs in order to understand this write.
+            shrinks: Declares that the write only removes something from the state. The nodes then accept it at a
+                size limit, and on disks that are short of room.
 
         Returns:
             The value that ``apply`` returned.
@@ -167,9 +169,9 @@ class Replica(BaseReplica):
             TypeError: ``data`` is not bytes-like.
             ValueError: ``version`` is negative, or higher than this replica's own version.
         """
-        return result_of(run_blocking(self._write(data, timeout, version)))
+        return result_of(run_blocking(self._write(data, timeout, version, shrinks)))
 
-    def submit(self, data: bytes, *, version: int = 0) -> Future[Any]:
+    def submit(self, data: bytes, *, version: int = 0, shrinks: bool = False) -> Future[Any]:
         """Start a write without waiting for it. See :meth:`~vsync.Replica.write` for the arguments.
 
         The writes of one thread are applied in the order in which they were submitted. Unlike ``write``, this
@@ -179,7 +181,7 @@ class Replica(BaseReplica):
             A future for the result or the exception of the write. It cannot be cancelled.
         """
         future = _Write()
-        self._calls.start(Calls.checked(data), future.settle, version, is_submitted=True)
+        self._calls.start(Calls.checked(data), future.settle, version, is_submitted=True, shrinks=shrinks)
         return future
 
     def sync(self, timeout: float | None = None) -> None:

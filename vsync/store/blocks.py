@@ -18,6 +18,7 @@ from dataclasses import dataclass
 
 CACHE_BYTES = 8 << 20  #: Readers usually want the newest blocks, also while the disk hangs.
 RESERVE_BYTES = 64 << 20  #: of the disk that blocks leave free, for the files that locks need
+LAST_BYTES = 2 << 20  #: of the reserve that not even removals may use
 PLENTY = 256 << 20  #: A disk does not report more room than this.
 
 _KEY = struct.Struct("!QQQII")
@@ -123,15 +124,19 @@ class Blocks:
 
     # -- the disk
 
-    def take_changes(self, is_stored: Callable[[bytes], bool]) -> dict[bytes, bytes | None] | None:
+    def take_changes(
+        self, is_stored: Callable[[bytes], bool], only_removals: bool = False
+    ) -> dict[bytes, bytes | None] | None:
         """Return what a write must do to the blocks, or ``None`` if the disk has no room for that.
 
-        ``is_stored`` says whether the rows of that write name a block.
+        ``is_stored`` says whether the rows of that write name a block. ``only_removals``: the members admit nothing
+        else, so the blocks may use the reserve. A node that catches up may not, because it would use all of it.
         """
         if not self.unwritten and not self._unneeded and not self.absent:
             return {}
         unneeded = sorted(key for key in self._unneeded if not is_stored(key))
-        if self.unwritten_bytes > max(self.room, 0) + sum(map(size_of, unneeded)):
+        room = self.room + (RESERVE_BYTES - LAST_BYTES if only_removals and not self.missing else 0)
+        if self.unwritten_bytes > max(room, 0) + sum(map(size_of, unneeded)):
             return None
         self._mended = {key for key in self.absent if key in self.unwritten or not is_stored(key)}
         self._unneeded.difference_update(unneeded)

@@ -85,14 +85,16 @@ class Driver:
 
     # -- calls
 
-    async def call(self, data: bytes | None, timeout: float | None, version: int = 0) -> Reply:
+    async def call(
+        self, data: bytes | None, timeout: float | None, version: int = 0, shrinks: bool = False
+    ) -> Reply:
         """Write, or without ``data`` wait until the copy is up to date. Raises if ``timeout`` expires.
 
         The answer is returned even if it is an error, because a coroutine cannot raise ``StopIteration``.
         """
         calls, reply = self.calls, Reply()
         busy_s = calls.busy_s()
-        call = calls.start(data, reply.settle, version, timeout is not None)
+        call = calls.start(data, reply.settle, version, timeout is not None, shrinks=shrinks)
         try:
             if not await self._runtime.wait(reply.done, timeout, reply, call.give_up):
                 raise calls.timed_out(timeout or 0, busy_s, is_write=data is not None)

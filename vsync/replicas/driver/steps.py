@@ -124,13 +124,14 @@ class Calls:
         version: int = 0,
         has_timeout: bool = False,
         is_submitted: bool = False,
+        shrinks: bool = False,
     ) -> Call:
         """Begin a write, or without ``data`` a look at the state. ``is_submitted``: its caller does not wait."""
         if version != 0:
             check_version(version, self._options.version)
         succession = self.succession
         answer = partial(succession.answer, done, succession.raised_not_connected)
-        call = Call(data is not None, data or b"", answer, version, has_timeout)
+        call = Call(data is not None, data or b"", answer, version, has_timeout, bool(shrinks))
         if succession.superseded and self.error is None:
             done(None, self._superseded_error())
             return call

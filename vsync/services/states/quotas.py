@@ -5,6 +5,10 @@ simultaneously can exceed a limit by their own size.
 
 Only a program knows what its writes do to its state, so the size is that of the newest checkpoint. A write to a
 state that seems too large is refused for good only after the writer has made a new checkpoint.
+
+*Removals* are admitted beyond the limits, and on disks that are short of room. The node cannot verify that a write
+is one, so they have bounds too: the log must still be replaced by a checkpoint, whose size ``check_upload`` limits,
+and a disk stops taking them before it is full.
 """
 
 from __future__ import annotations
@@ -16,6 +20,7 @@ from vsync.errors import RequestFailed
 from vsync.helpers.text import size_text
 from vsync.services.states.log import Log
 from vsync.services.states.state import State
+from vsync.store.blocks import LAST_BYTES, RESERVE_BYTES
 from vsync.store.store import Store
 from vsync.types.limits import STATE_SETTINGS
 
@@ -26,6 +31,14 @@ SENT_BYTES = 2 << 20  #: of one node's messages that are not delivered yet
 SMALL_BYTES = 16 << 10  #: Messages up to this size may use twice as much, so that large ones do not starve them.
 #: A disk with less room asks for no further writes. It exceeds what can be under way, so those still fit.
 LOW_ROOM = 32 << 20
+#: What such a disk reports. Members compare the text, so a node of 0.7.0, which has another one, counts as full.
+SHORT = f"only removals fit: less than {size_text(RESERVE_BYTES + LOW_ROOM)} are free"
+FULL = f"at most {size_text(LAST_BYTES)} are free"
+
+
+def shortage(room: int) -> str:
+    """Return what a disk with this much room beyond its reserve tells the members."""
+    return "" if room >= LOW_ROOM else SHORT if room + RESERVE_BYTES > LAST_BYTES else FULL
 
 
 class Quotas:
@@ -54,16 +67,18 @@ class Quotas:
         if self._log.sent_bytes >= times * SENT_BYTES:
             raise RequestFailed("wait", "earlier writes are waiting for the ring")
 
-    def check_disks(self) -> None:
-        """Raise unless a quorum of disks takes more data."""
-        if trouble := self._store.trouble():
+    def check_disks(self, makes_room: bool) -> None:
+        """Raise unless a quorum of disks takes more data. ``makes_room``: it is a removal, or replaces a log."""
+        if trouble := self._store.trouble(SHORT if makes_room else ""):
             self._store.ask()
             raise RequestFailed("no_space", f"nothing more can be stored because of {trouble}")
 
     def check_write(self, name: str, state: State, shrinks: bool, has_saved: bool) -> None:
         """Raise if the state or its owner has too much. ``shrinks``: the writes only remove something."""
+        self.check_disks(shrinks)
         excess = "" if shrinks else self._excess(name, state, state.size, self.limit_of(state))
-        if self.is_save_due(state, 2) or (excess and state.unsaved and not has_saved):
+        # Removals get a longer log, because the checkpoint may fit only after them.
+        if self.is_save_due(state, 3 if shrinks else 2) or (excess and state.unsaved and not has_saved):
             raise RequestFailed("save_first", "the state must be saved before its log can grow further")
         if excess:
             raise RequestFailed("quota", excess)
@@ -77,18 +92,22 @@ class Quotas:
     def check_upload(self, name: str, state: State, size: int, is_first: bool) -> None:
         """A checkpoint is admitted even beyond the limits, because it lets the log go, but not without a bound."""
         size += state.uploaded
+        self.check_disks(not is_first and size <= LOW_ROOM)
         limit = self.limit_of(state)
-        if not is_first and size <= 4 * (limit + MB):
+        is_bounded = size <= 4 * (limit + MB) and self._usage_with(state, size) <= 4 * (self._user_bytes + MB)
+        if not is_first and (is_bounded or size <= state.size):
             return
         if excess := self._excess(name, state, size, size if is_first else limit):
             raise RequestFailed("quota", excess)
+
+    def _usage_with(self, state: State, size: int) -> int:
+        return self._log.catalog.usage(state.access.uid)[1] - state.size + size
 
     def _excess(self, name: str, state: State, size: int, limit: int) -> str:
         if size > limit:
             remedy = "remove something from it, or raise [states] state_mb"
             return f"the state {name!r} has {size_text(size)}, and its limit is {size_text(limit)}; {remedy}"
-        uid = state.access.uid
-        if self._log.catalog.usage(uid)[1] - state.size + size > self._user_bytes:
+        if self._usage_with(state, size) > self._user_bytes:
             remedy = "delete some with vsync states delete, or raise [states] user_mb"
-            return f"the states of user {uid} would exceed {size_text(self._user_bytes)}; {remedy}"
+            return f"the states of user {state.access.uid} would exceed {size_text(self._user_bytes)}; {remedy}"
         return ""

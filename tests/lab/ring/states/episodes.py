@@ -12,7 +12,7 @@ from tests.lab.ring.states.copy import RISKY, ListCopy
 from tests.lab.ring.states.plan import REPLICA
 from tests.lab.ring.states.program import Program
 from tests.lab.ring.states.world import World
-from vsync.store.blocks import PLENTY
+from vsync.store.blocks import PLENTY, RESERVE_BYTES
 from vsync.store.copies import EMPTY
 
 
@@ -45,7 +45,7 @@ class Episodes(Faults):
         """Other files fill some disks."""
         self._busy()
         for host in self._some():
-            self.world.set_room(host, self.rng.choice([-1, 0, 100, 1 << 20]))
+            self.world.set_room(host, self.rng.choice([-RESERVE_BYTES, 0, 100, 1 << 20]))
         self._work(0.6)
 
     def pause(self) -> None:

@@ -80,4 +80,5 @@ def draw(seed: int) -> Plan:
     kinds = rng.choice([(DICTIONARY,), (DICTIONARY,), (REPLICA,), (REPLICA,), (DICTIONARY, REPLICA)])
     traits = tuple(name for name, share in TRAITS.items() if rng.random() < share)
     tiny = {name: rng.choice(values) for name, (share, values) in TINY.items() if rng.random() < share}
+    traits += ("shrinks",) * (rng.random() < 0.4)  # programs declare some writes as removals, although none is one
     return Plan(faults.options, faults.episodes, faults.diskless, faults.upgrades, kinds, traits, _SHORT | tiny)

@@ -142,7 +142,8 @@ class Program:
         before, data = ledger.known(), self.copy.encode(number, kind) if number else None
         ledger.permits += verb == "resume"
         try:
-            reply = await (self.driver.resume(timeout) if verb == "resume" else self.driver.call(data, timeout))
+            driver, shrinks = self.driver, "shrinks" in self.world.plan.traits and number % 3 > 0
+            reply = await (driver.resume(timeout) if verb == "resume" else driver.call(data, timeout, 0, shrinks))
             error = reply.error
         except (TimeoutError, NotConnected) as late:
             error = late
