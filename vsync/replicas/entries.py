@@ -6,6 +6,7 @@ import enum
 import hashlib
 from collections.abc import Callable, Iterable, Iterator, KeysView, Mapping
 from io import BytesIO
+from operator import length_hint
 from typing import Any
 
 import msgpack
@@ -81,6 +82,11 @@ class Entries:
 
     def __len__(self) -> int:
         return len(self._packed)
+
+    def estimated_size(self) -> int:
+        """Return about how many bytes ``save`` would have. It takes no step in Python for each key."""
+        packed = self._packed
+        return sum(map(len, packed.values())) + sum(map(length_hint, packed)) + 5 * len(packed)
 
     def change_if_unchanged(self, key: Key, expected: Any, value: Any) -> bytes | None:
         """As ``change_if``, for two values that do not fit into one write: it has a digest of this copy's value.

@@ -17,6 +17,7 @@ from typing import Any
 
 from vsync.errors import NotConnected, OutdatedMember, RequestFailed, ResultLost
 from vsync.replicas.applier import Applier, Failed
+from vsync.replicas.compaction import Compaction
 from vsync.replicas.entries import only_removes
 from vsync.replicas.link import CONTENDED, Answer, Asker, Link, describe
 
@@ -82,6 +83,7 @@ class Outbox:
 
     def __init__(self, link: Link, version: int) -> None:
         self.applier = Applier(link, version, self._on_own)
+        self.compaction = Compaction(link, self.applier)
         self.failure: Exception | None = None  #: of the last write that the member has failed
         self.save_at = 0.0  #: Until then a checkpoint is due only if a write needs one.
         self._link, self._is_dictionary = link, self.applier.is_dictionary
@@ -198,6 +200,7 @@ class Outbox:
 
     def _on_stored(self, batch: _Batch, answer: Answer) -> None:
         batch.is_stored = True
+        self.compaction.on_stored(answer)
         self._is_save_wanted |= "save" in answer and self._link.now >= self.save_at
 
     def _on_refusal(self, batch: _Batch, new_form: int | None, error: RequestFailed) -> None:
@@ -230,16 +233,22 @@ class Outbox:
     @property
     def is_save_due(self) -> bool:
         """True from the node's request for a checkpoint until ``saved``."""
-        return self._is_save_wanted or (self._batch is not None and self._batch.needs_save)
+        return (
+            self._is_save_wanted
+            or self.compaction.saves > 0
+            or (self._batch is not None and self._batch.needs_save)
+        )
 
     @property
     def may_save_soon(self) -> bool:
         """Also true until the reply to a write, which follows its entry, and may ask for a checkpoint."""
-        return self.is_save_due or (self._writer.is_asking and (self._batch is None or bool(self._writes)))
+        is_reply_due = self._writer.is_asking and (self._batch is None or bool(self._writes))
+        return self.is_save_due or self.compaction.is_pending or is_reply_due
 
     def saved(self, error: RequestFailed | None) -> None:
         """An upload is over, perhaps with a failure. A batch that has waited for it is sent again."""
         self._is_save_wanted, batch = False, self._batch
+        self.compaction.saved(error)
         if batch is not None and batch.needs_save:
             batch.needs_save, batch.has_saved = False, error is None
             if error is not None and error.code not in CONTENDED:
@@ -268,6 +277,7 @@ class Outbox:
     def fail_sent(self, error: Error) -> None:
         """Fail the writes that were sent. Each may have been applied, and none will be sent again."""
         batch, self._batch = self._batch, None
+        self.compaction.cancel()
         self.fail([*self._take_applied(), *(batch.calls if batch else ())], error)
 
     def fail(self, calls: Iterable[Call], error: Error) -> None:

@@ -147,6 +147,8 @@ class Driver:
         for_writes = None if timeout is None else max(timeout, FINISH_S)  # a short one is no reason to drop them
         if not await self._while_progressing(partial(are_over, writes), for_writes):
             return calls.timed_out(for_writes or 0, busy_s, is_write=True)
+        if member.outbox.compaction.is_pending:
+            calls.inbox._wake()  # it may be pausing
         await self._while_progressing(lambda: not member.is_uploading, timeout)
         return None if member.outbox.failure is earlier else member.outbox.failure
 

@@ -60,7 +60,7 @@ SELECT freelist_count * page_size, page_count * page_size
 FROM pragma_freelist_count, pragma_page_size, pragma_page_count
 """
 _BLOCK_KEYS = f"SELECT key FROM blocks WHERE typeof(key) = 'blob' AND length(key) = {KEY_BYTES}"  # else corrupt
-_KEPT_UNUSED = 16 << 20  #: bytes. On a disk with plenty of room, a file keeps this or a quarter of it unused
+_KEPT_UNUSED = 16 << 20  #: bytes. With plenty of room, a file that is not mostly unused keeps this or a quarter
 
 #: A job, and the function that gets its result. The job ``None`` checks the file.
 _Work = tuple[WriteRows | ReadBlock | None, Callable[[Any], None]]
@@ -372,8 +372,8 @@ class StoreFile:
     def _shrink(self, db: sqlite3.Connection) -> None:
         """Return the space of deleted blocks to the file system, in steps that delay no write for long."""
         unused, size = db.execute(_UNUSED).fetchone()
-        is_due = self._room < PLENTY or unused > max(_KEPT_UNUSED, size // 4)
-        for _ in range(unused >> 20 if is_due else 0):
+        is_due = self._room < PLENTY or unused > min(max(_KEPT_UNUSED, size // 4), 3 * size // 4)
+        for _ in range(math.ceil(unused / (1 << 20)) if is_due and unused >> 20 else 0):
             if not self._work.empty():
                 return
             # The file becomes shorter only when the log is merged into it.

@@ -26,6 +26,7 @@ from vsync.types.limits import STATE_SETTINGS
 
 MB = 1 << 20
 LEAST_LOG = 4 << 20  #: bytes of writes before a checkpoint is due, unless the limit is near
+LEAST_REMOVAL = 1 << 20  #: bytes of a checkpoint and its log, below which a removal causes no checkpoint
 UNCONFIRMED_BYTES = 8 << 20  #: that a node must keep in memory; beyond that, further large messages wait
 SENT_BYTES = 2 << 20  #: of one node's messages that are not delivered yet
 SMALL_BYTES = 16 << 10  #: Messages up to this size may use twice as much, so that large ones do not starve them.
@@ -58,6 +59,16 @@ class Quotas:
         """True if the log has grown as large as the checkpoint, so that saving costs no more than the writes."""
         limit = self.limit_of(state)
         return state.unsaved >= times * min(max(LEAST_LOG, state.size), max(limit - state.size, limit // 8))
+
+    def save_hint(self, state: State, shrinks: bool, is_uploading: bool) -> dict[str, Any]:
+        """Return what the reply to a write says about checkpoints. See also ``vsync.replicas.compaction``."""
+        hint: dict[str, Any] = {}
+        if self.is_save_due(state) and not is_uploading and not self._store.trouble():
+            hint["save"] = True
+        if shrinks and (stored := state.size + state.unsaved) >= LEAST_REMOVAL:
+            is_short = bool(self._store.trouble())
+            hint |= {"save_below": min(stored // 2, LOW_ROOM) if is_short else stored // 2, "is_short": is_short}
+        return hint
 
     def check_pace(self, size: int) -> None:
         """Raise unless the nodes have memory for another message of this size."""

@@ -33,6 +33,7 @@ _SHORT = {
     "vsync.services.states.log.OVERDUE_US": 150_000,
     "vsync.replicas.link.LONGEST_PAUSE_S": 0.1,
     "vsync.replicas.applier.SILENT_S": 0.15,
+    "vsync.replicas.compaction.LEAST_PAUSE_S": 0.05,
     "vsync.replicas.member.SAVE_AGAIN_S": 0.3,
 }
 #: Each with the share of the seeds that shrink it, and its values.
@@ -57,6 +58,7 @@ TINY: dict[str, tuple[float, tuple[int, ...]]] = {
     "vsync.replicas.upload.PIECE_BYTES": (0.7, (20, 60)),
     "vsync.replicas.own_calls.BATCH_CALLS": (0.3, (1, 2)),
     "vsync.replicas.own_calls.LONGEST_WAIT_S": (0.2, (0, 1)),
+    "vsync.services.states.quotas.LEAST_REMOVAL": (0.7, (1, 100)),
 }
 
 

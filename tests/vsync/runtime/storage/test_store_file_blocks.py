@@ -147,7 +147,11 @@ def test_the_room_follows_writes_and_other_users_of_the_disk(tmp_path, disk):
         until(lambda: node.room == PLENTY, "the room")
 
 
-@pytest.mark.parametrize(("free_mb", "count"), [(1 << 20, 80), (10, 16)], ids=["much unused", "little free"])
+@pytest.mark.parametrize(
+    ("free_mb", "count"),
+    [(1 << 20, 80), (1 << 20, 12), (10, 16)],
+    ids=["much unused", "mostly unused", "little free"],
+)
 def test_a_deletion_returns_its_space_to_the_file_system(tmp_path, disk, free_mb, count):
     filled(tmp_path, content := blocks(count))
     disk.size = (free_mb + count // 4) * MB
