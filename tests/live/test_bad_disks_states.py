@@ -110,8 +110,11 @@ def test_one_full_disk_stops_nothing_and_two_refuse_writes_until_a_state_is_dele
             until(lambda: codes(cluster, "b") & {"copy_not_written", "disk_low"}, "the finding")
 
             log_bytes = (c / "states.db-wal").stat().st_size  # the node frees them once it is short of room
+            reserve_bytes = (c / "states.reserve").stat().st_size  # it counts as free
             with (c / "fill").open("wb") as file:
-                os.posix_fallocate(file.fileno(), 0, shutil.disk_usage(c).free + log_bytes - 90 * MB)
+                os.posix_fallocate(
+                    file.fileno(), 0, shutil.disk_usage(c).free + log_bytes + reserve_bytes - 90 * MB
+                )
             until(lambda: "states_no_space" in codes(cluster, "a"), "the finding")
             with pytest.raises(vsync.RequestFailed, match=r"nodes b \(.+\), c \(.+ free\)") as refused:
                 shared["refused"] = 1

@@ -22,7 +22,6 @@ import contextlib
 import math
 import os
 import queue
-import shutil
 import sqlite3
 import threading
 import time
@@ -41,6 +40,7 @@ from vsync.helpers.logs import get_logger
 from vsync.helpers.shapes import COUNT, unpacked
 from vsync.runtime.storage import database
 from vsync.runtime.storage.database import FAILURES, Unusable
+from vsync.runtime.storage.reserve import Reserve, release_after
 from vsync.runtime.storage.set_aside import delete_database, log_of, set_aside
 from vsync.runtime.storage.verifier import Verifier
 from vsync.store.blocks import KEY_BYTES, PLENTY, RESERVE_BYTES, ReadBlock
@@ -91,7 +91,7 @@ class StoreFile:
         self.on_block: Callable[[bytes, bytes | None], None] = lambda key, data: None
         #: After ``on_room``, the thread calls it with the path to which it has moved this node's own file.
         self.on_set_aside: Callable[[Path], None] = lambda path: None
-        self._room = PLENTY
+        self._room, self._reserve = PLENTY, Reserve(self._file)
         self._work: queue.SimpleQueue[_Work | None] = queue.SimpleQueue()
         self._closed = threading.Event()
         self._thread = threading.Thread(target=self._run, name=f"vsync-{name}", daemon=True)
@@ -245,6 +245,7 @@ class StoreFile:
     def _after_failure(self, work: _Work, error: Exception) -> _Work | None:
         """Return what to do next. A write is repeated until it succeeds, and other jobs are repeated once."""
         (job, done), is_repeated = work, self._suspect is work
+        release_after(error, self._file.parent)
         self._log_may_have_gap |= getattr(error, "sqlite_errorcode", None) == sqlite3.SQLITE_IOERR_FSYNC
         is_corrupt = not isinstance(job, ReadBlock) and self._is_corrupt(error)
         if isinstance(job, WriteRows):
@@ -349,6 +350,8 @@ class StoreFile:
     # -- writes, and the room for them
 
     def _write(self, db: sqlite3.Connection, written: BinaryIO, write: WriteRows) -> None:
+        if size := sum(len(data) for data in write.blocks.values() if data):
+            self._reserve.prepare(size)
         self._commit(db, write)
         with contextlib.suppress(OSError):  # a lower number refuses no file that is right
             os.pwrite(written.fileno(), self._number.to_bytes(8), 0)
@@ -383,8 +386,7 @@ class StoreFile:
         if self.on_room is None:
             return
         with contextlib.suppress(*FAILURES):
-            disk = shutil.disk_usage(self._stem.parent)
-            room = disk.free - RESERVE_BYTES if disk.total else PLENTY  # ramfs, for example, reports no size
+            room = self._reserve.free_bytes(bool(self._blocks)) - RESERVE_BYTES
             # Unused space within the file is no help if the log cannot grow.
             if db is not None and -RESERVE_BYTES // 2 < room < PLENTY:
                 room += db.execute(_UNUSED).fetchone()[0]

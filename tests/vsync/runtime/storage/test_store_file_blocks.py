@@ -2,6 +2,7 @@
 
 import os
 import queue
+import shutil
 import sqlite3
 from contextlib import closing
 from types import SimpleNamespace
@@ -68,7 +69,7 @@ def disk(tmp_path, monkeypatch):
         return SimpleNamespace(total=disk.size, free=disk.size - used)
 
     disk = SimpleNamespace(size=1 << 40)
-    monkeypatch.setattr(store_file.shutil, "disk_usage", usage)
+    monkeypatch.setattr(shutil, "disk_usage", usage)
     return disk
 
 
