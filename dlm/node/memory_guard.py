@@ -14,6 +14,7 @@ Only the node of a client refuses, before it sends anything, so the replicated t
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Iterable
 
 from dlm.node.locks.handles import Sessions
 from dlm.node.locks.lock_shares import LockShares
@@ -99,6 +100,13 @@ class MemoryGuard:
             return None
         cause = f"value blocks cannot grow beyond {SMALL_VALUE} bytes, because {self._cause()}"
         return self._refusal(account, cause, "such writes are refused")
+
+    def check_facts(self, rows: Iterable[tuple[bytes, bytes | None]]) -> None:
+        """Raise ``BadArgument`` if an operator's rows would make the table grow while memory is short."""
+        known = self._replica.table.facts.rows
+        grows = (row and (key not in known or len(row) > max(len(known[key]), SMALL_VALUE)) for key, row in rows)
+        if self.is_short() and any(grows):
+            raise BadArgument(f"nothing more can be installed, because {self._cause()}; {_REMEDY}", code="too_many")
 
     def findings(self) -> list[ServiceFinding]:
         """Return a warning for ``vsync check``."""

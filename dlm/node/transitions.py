@@ -151,6 +151,7 @@ class Transitions:
         node.replica.start_over(view.id if view is not None else NO_RING, table)
         node.replies.drop_all()
         node.counts.start_over()
+        node.installs.start_over()
         node.cached.gone()
         node.recovery.start_over()
         node.fencing.start_over()

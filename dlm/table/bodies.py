@@ -11,8 +11,8 @@ from typing import Any, NamedTuple, TypeVar
 
 __all__ = [
     "KEY", "MODE", "Answer", "Arrive", "Batch", "Break", "Broken", "CancelAll", "CatchUp", "Cause", "Chunk",
-    "Cleared", "ClearedUpTo", "Count", "End", "FenceTried", "GiveBack", "Goodbye", "LockAll", "Look", "Mark",
-    "Operation", "Ownership", "Permit", "Pin", "Publish", "Purge", "Question", "RefillSome", "SpaceAnswer",
+    "Cleared", "ClearedUpTo", "Count", "End", "FenceTried", "GiveBack", "Goodbye", "Install", "LockAll", "Look",
+    "Mark", "Operation", "Ownership", "Permit", "Pin", "Publish", "Purge", "Question", "RefillSome", "SpaceAnswer",
     "SpaceChange", "SpaceCreate", "SpaceRelease", "SpaceSet", "Stop", "UnlockAll", "read",
 ]  # fmt: skip
 
@@ -137,6 +137,16 @@ class Count(NamedTuple):
     uid: int
     is_operator: bool
     quota: int  #: how many counters this user may have
+    view_seq: int
+    view_rep: int
+
+
+class Install(NamedTuple):
+    """INSTALL: write rows of facts into the table (``dlm.table.facts.installation``)."""
+
+    ticket: int
+    rows: tuple[tuple[bytes, bytes | None], ...]  #: key, row; ``None`` removes a pin
+    is_repeat: bool  #: an earlier message with these rows may have taken effect
     view_seq: int
     view_rep: int
 

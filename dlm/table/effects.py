@@ -83,6 +83,20 @@ class Counted(NamedTuple):
     result: bytes | str
 
 
+class FactsInstalled(NamedTuple):
+    """The outcome of an INSTALL."""
+
+    node: int
+    ticket: int
+    refused: dict[bytes, str] | None  #: why rows were not installed, by key; ``None``: the message was void
+
+
+class OwnershipChanged(NamedTuple):
+    """An INSTALL has changed who may open a lockspace. Every node closes it for the other users."""
+
+    space: str
+
+
 class PermitChosen(NamedTuple):
     """The request ``lock`` has left the gate of a semaphore. The next effect is its grant on the name ``key``."""
 
@@ -112,5 +126,5 @@ LockspaceEvent = LockspaceReply | AskForLocks | KeptInTheWay | TicketsInTheWay |
 
 Effects = list[
     Effect | SendContents | ReviewName | PurgeOrphans | Expired | Counted | PermitChosen | LockspaceEvent
-    | FailureEvent
+    | FailureEvent | FactsInstalled | OwnershipChanged
 ]  # fmt: skip

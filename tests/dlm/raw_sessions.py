@@ -31,14 +31,14 @@ def stable_stage(**settings: Any) -> KeepStage:
 class Raw:
     """It confirms nothing by itself. The result of a request that was refused is the error's code."""
 
-    def __init__(self, stage: KeepStage, node: int) -> None:
+    def __init__(self, stage: KeepStage, node: int, uid: int = 0) -> None:
         self.stage, self._rids = stage, count(1)
         self.results: dict[int, Any] = {}
         self.frames: list[Any] = []
         door = stage.programs.doors[node]
         self.end = LocalEnd(door, stage.programs.new_number(), lambda: None)
         self.end.send, self.end.go_on = self._read, lambda: None
-        door.admit(self.end, Credentials(self.end.number, 0, 0, "raw", strict=True))
+        door.admit(self.end, Credentials(self.end.number, uid, uid, "raw", strict=True))
 
     def _read(self, frame: Any) -> None:
         self.frames.append(frame)

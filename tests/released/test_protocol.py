@@ -17,6 +17,7 @@ TOKEN_KEY = "other members look for this key in the commit token"
 CATALOG = "every member computes the catalog of the states with it"
 KIND = "other members and lock recordings know the message by this number"
 LOCK_FIELD = "every member reads the locks of the table with it"
+INSTALL = "a node drops an INSTALL that exceeds it as garbage"
 BARRIER = "every member opens barriers with it, and libraries read the result"
 #: Those that belong to other layers: the value, and what depends on it.
 OTHERS = {
@@ -24,6 +25,11 @@ OTHERS = {
     "dlm.protocol.arguments:VALUE_LIMIT": (1024, "every member makes the lockspace default with it"),
     "dlm.table.copies.lease:DRIFT": ((101, 99), "every member waits so much longer than a lost node's lease"),
     "dlm.protocol.arguments:MAX_NAME": (300, "the tooz driver shortens long names to this length on every host"),
+    "dlm.protocol.arguments:MAX_DELAY_MS": (3_600_000, INSTALL),
+    "dlm.protocol.arguments:MAX_SPACE_NAME": (64, INSTALL),
+    "dlm.protocol.arguments:MAX_VALUE_LIMIT": (1 << 16, INSTALL),
+    "dlm.protocol.fact_rows:PORTION_BYTES": (72 << 10, INSTALL),
+    "dlm.protocol.fact_rows:PORTION_ROWS": (256, INSTALL),
     "dlm.protocol.keep_secrets:SECRET_BYTES": (16, "any node must recognize the secret that resumes a kept lock"),
     "dlm.protocol.modes:PARTY": (0x100000, LOCK_FIELD),
     "dlm.protocol.modes:PERMIT": (0x80000, LOCK_FIELD),
@@ -52,6 +58,7 @@ OTHERS = {
     "dlm.table.grants.pins:PIN": ((0, 1 << 33, 0), LOCK_FIELD),
     "dlm.table.messages:Kind.ARRIVE": (43, KIND),
     "dlm.table.messages:Kind.COUNT": (41, KIND),
+    "dlm.table.messages:Kind.INSTALL": (44, KIND),
     "dlm.table.messages:Kind.PERMIT": (42, KIND),
     "vsync.cluster.keystore.contents:MAX_BYTES": (
         2 << 20,

@@ -1,4 +1,4 @@
-"""The part of the service interface by which tools show and drain locks. No daemon imports it.
+"""The part of the service interface by which tools show and drain locks, and recover facts. No daemon imports it.
 
 The module that the lock service's entry point names has a function ``monitoring_part``, which returns an
 ``Extension``. Loading that takes as long as ``import dlm``, so a command does it only when it needs to.
@@ -6,14 +6,15 @@ The module that the lock service's entry point names has a function ``monitoring
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Protocol
+from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Protocol
 
 from vsync.errors import VsyncError
 
 if TYPE_CHECKING:
     from importlib.resources.abc import Traversable
 
+    from vsync.client.client import Client
     from vsync.ipc.channel import Channel
     from vsync.monitoring.health.finding import Finding, Site
     from vsync.monitoring.metrics.metric import Metric
@@ -38,6 +39,71 @@ class PageReader(Protocol):
 
     def answer(self, question: Any) -> Row:
         """Answer what ``Extension.question`` has returned."""
+
+
+FactKind = Literal["lockspace", "counter", "job", "group", "invalid"]
+
+
+class FactItem(NamedTuple):
+    """One row of the lock service's store. All fields but ``key`` suit JSON. The texts are not escaped."""
+
+    key: bytes
+    kind: FactKind  #: ``group`` is a tooz group. An ``invalid`` row cannot be installed, and ``value`` says why.
+    space: str
+    name: str  #: as programs give it; for a lockspace the same as ``space``
+    owner: int | None  #: a user id; a tooz group has none
+    value: str  #: in words
+
+
+class FactRefusal(NamedTuple):
+    """Why one row was not installed."""
+
+    code: str  #: ``invalid``, or one of the verb's codes in docs/ipc.md
+    text: str  #: the cause and the remedy, to follow the name of the item
+
+
+class StoredFacts(Protocol):
+    """The rows of the lock service's store, for a recovery. Rows that mean the same have the same bytes.
+
+    The functions that make a key or a row raise ``ValueError`` for an invalid argument.
+    """
+
+    STORE: str  #: the name of the store
+
+    def describe(self, rows: Mapping[bytes, bytes]) -> Iterator[FactItem]:
+        """Yield the items in the order of their keys. The row that records a doubt is not an item."""
+
+    def key_for(self, kind: FactKind, name: str, space: str = "default") -> bytes:
+        """Return the key of a counter, a job record or a lockspace, whether or not it exists."""
+
+    def counter_row(self, key: bytes, value: int, existing: bytes | None, owner: int) -> bytes:
+        """Return the row of a counter with this value. ``owner`` counts only without an ``existing`` row."""
+
+    def with_owner(self, key: bytes, row: bytes, owner: int) -> bytes:
+        """Return the same row with another owner."""
+
+    def doubt(self, rows: Mapping[bytes, bytes]) -> str:
+        """Return a sentence that says why these rows may be outdated, or an empty text if they are not in doubt."""
+
+    def install(
+        self,
+        client: Client,
+        rows: Mapping[bytes, bytes | None],
+        timeout: float,
+        on_progress: Callable[[int], object] | None = None,
+    ) -> dict[bytes, FactRefusal]:
+        """Write these rows, and return those that were refused. A quorum has then stored all others.
+
+        ``None`` removes a row, except that of a lockspace. The row that records a doubt is skipped, so the doubt
+        neither begins nor ends. ``timeout`` limits each wait, not the whole call: for a view, for the disks, and
+        for names that are locked. ``on_progress`` gets the number of rows that are installed so far.
+
+        Raises ``VsyncError``; a ``RequestFailed`` has a code such as ``permission`` or ``older_node``. Any part of
+        the rows may be installed then.
+        """
+
+    def end_doubt(self, client: Client, timeout: float) -> bool:
+        """Let programs use the rows as they are, and return whether those were in doubt. Raises ``VsyncError``."""
 
 
 class Extension(Protocol):
@@ -67,6 +133,9 @@ class Extension(Protocol):
 
     def page_reader(self, channel: Channel, status: Status, public: bool) -> PageReader | None:
         """Return the reader for ``vsync web`` and ``vsync top``, or ``None`` if the node lacks the service."""
+
+    def facts(self) -> StoredFacts:
+        """Return the part for a recovery."""
 
 
 def load_extension() -> Extension:

@@ -51,6 +51,7 @@ CAUSES = {
     "broken": "broken with dlm break",
     "max_hold": "the program held the lock for longer than its max_hold",
     "released": "the lockspace was released by force",
+    "permission": "the program's user lost its permission for the lockspace",
     "expired": "not resumed in time",
     "table_lost": "the cluster lost its lock table",
 }

@@ -1,7 +1,9 @@
 """The requests with which this node's clients open, close, change and release lockspaces.
 
-A session has lockspaces *open*. The permission is checked once, when it opens one; after that a lock request costs
-one look into the session's dictionary. Changes of the registry are ordered messages (``dlm.table.lockspaces``). The
+A session has lockspaces *open*. The permission is checked when it opens one, and when an operator changes it. So a
+lock request costs one look into the session's dictionary.
+
+Changes of the registry are ordered messages (``dlm.table.lockspaces``). The
 node remembers each request under a *ticket* until it can reply. It reports a success only when all members have
 the change, and a quorum has stored it. A refusal promises nothing, so it does not wait.
 """
@@ -515,7 +517,17 @@ class Revocation:
             name, numbers = self._given_up.popitem()
             self._replica.backlog.start(self._break_all(Space(name).prefix, numbers))
 
-    def _break_all(self, prefix: bytes, sessions: set[int]) -> Iterator[int]:
+    def review_access(self, name: str) -> None:
+        """Close a lockspace for the sessions that may no longer open it, and break their locks there."""
+        if (space := self._replica.table.spaces.get(name)) is None:
+            return
+        users = {number: each.who for number, each in self._sessions.items() if name in each.spaces}
+        if strangers := {number for number, who in users.items() if not space.permits(who.uid, who.gid)}:
+            for number in strangers:
+                del self._sessions[number].spaces[name]
+            self._replica.backlog.start(self._break_all(space.prefix, strangers, "permission"))
+
+    def _break_all(self, prefix: bytes, sessions: set[int], cause: str = "released") -> Iterator[int]:
         """A job: cancel requests and break locks. A release would not do: a holder may not have read the push."""
         yield from self._cached.of_lockspace(prefix)
         for number in sorted(sessions & self._sessions.keys()):
@@ -528,7 +540,7 @@ class Revocation:
                 if handle.mode == NONE:
                     self._operations.end_request(handle, "canceled")
                 elif (number, h) not in self._taken.unreleased:
-                    self._taken.begin(handle, "released")
+                    self._taken.begin(handle, cause)
 
     def ended(self, name: str) -> None:
         """The lockspace is no more: its locks are lost, and waiting requests are refused."""

@@ -11,7 +11,7 @@ from dlm.node.locks.lock_shares import lock_size
 from dlm.node.locks.orphan_permissions import administers
 from dlm.node.node import LockNode
 from dlm.node.requests.lock_requests import Args, Verb, entered_space, handle_of, session_of
-from dlm.protocol import arguments
+from dlm.protocol import arguments, fact_rows
 from dlm.protocol.arguments import BadArgument
 from dlm.table import bodies
 from dlm.table.facts import DOUBT
@@ -97,9 +97,23 @@ def _accept_loss(service: LockNode, session: int, rid: int, args: Args) -> None:
         service.replies.confirmations.reply_when_stored(session, rid, {"accepted": None})
 
 
+def _install_facts(service: LockNode, session: int, rid: int, args: Args) -> None:
+    who, is_repeat = session_of(service, session).who, args.get("repeat", False)
+    if not administers(service.replica, who):
+        raise BadArgument(who.operators_only("install job records, counters and lockspaces"), code="permission")
+    if type(is_repeat) is not bool:
+        raise BadArgument("repeat must be true or false")
+    if not fact_rows.is_portion(args.get("rows")):
+        most = f"{fact_rows.PORTION_ROWS} keys with their rows, in {fact_rows.PORTION_BYTES} bytes"
+        raise BadArgument(f"rows must be a list of valid facts: at most {most}")
+    service.memory.check_facts(args["rows"])
+    service.installs.ask(session, rid, args["rows"], is_repeat)
+
+
 VERBS: dict[str, Verb] = {
     "pin": _pin,
     "count": _count,
     "confirm_facts": _confirm_facts,
     "accept_loss": _accept_loss,
+    "install_facts": _install_facts,
 }

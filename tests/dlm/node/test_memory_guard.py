@@ -7,6 +7,7 @@ from itertools import count
 import pytest
 
 from dlm.protocol.arguments import SMALL_VALUE, VALUE_LIMIT
+from dlm.protocol.fact_rows import PinRow, packed
 from dlm.protocol.modes import EX, NL
 from dlm.types.periods import UNFINISHED, encode_record
 from tests.dlm.bus import LEASE, Bus
@@ -69,6 +70,11 @@ def test_it_may_convert_release_and_replace_its_locks(bus):
     assert "fence" in bus.ask("convert", h=1, mode=NL, valblk=True, value=bytes(1024))
     assert [bus.ask("unlock", h=h) for h in range(1, 11)] == [{}] * 10
     assert 5 <= bus.take(ANN, 20) <= 10
+
+
+def test_an_operator_installs_no_further_facts_but_may_remove_some(bus):
+    assert bus.ask("install_facts", ROOT, rows=[[b"\0job", packed(PinRow(0, b""))]]) == "too_many"
+    assert bus.ask("install_facts", ROOT, rows=[[b"\0job", None]]) != "too_many"
 
 
 def test_nothing_is_refused_below_the_threshold():

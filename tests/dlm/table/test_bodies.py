@@ -18,6 +18,7 @@ EXAMPLES = [
     (Kind.PURGE, bodies.Purge(1, 2)),
     (Kind.ARRIVE, bodies.Arrive(b"\0x/barrier", 1, 2, False, b"\0\0\0\2\0", 7, "p", 0, 4, 1)),
     (Kind.COUNT, bodies.Count(b"\0x/counter", 3, -2, 0, 1000, False, 10, 4, 1)),
+    (Kind.INSTALL, bodies.Install(3, ((b"\0x", b"\x92\x01\xc4\x01v"), (b"\0y", None)), False, 4, 1)),
     (Kind.PERMIT, bodies.Permit(b"\0x/permits", 1, 2, False, 3, "p", Size(5, False).owner(2), 4, 1, bytes(16))),
     (Kind.PIN, bodies.Pin(b"\0x", True, 1000, 4, 1)),
     (Kind.REFILL_SOME, bodies.RefillSome(b"\0x", 1, 192)),

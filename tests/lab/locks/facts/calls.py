@@ -18,6 +18,8 @@ from dlm import errors
 from dlm.client.aio.held import AsyncHeld
 from dlm.client.session import refusals
 from dlm.client.session.flows import Flow
+from dlm.client.session.session import Session
+from dlm.monitoring.stored_facts import counter_row, key_for
 from dlm.recipes.pins import accept_loss, write_and_release
 from dlm.types.locks import Mode
 from tests.lab.locks.facts.histories import Change, Register, Sum
@@ -25,6 +27,7 @@ from tests.lab.locks.programs.process import SECOND, Interrupted
 from tests.lab.locks.programs.program import Program
 from tests.lab.ring.disks.guarantee import Guarantee
 from tests.lab.ring.simulator.host import SimNode
+from vsync.errors import RequestFailed
 from vsync.testing.evs_views import Violation
 
 #: What a correct call may raise under faults.
@@ -161,10 +164,17 @@ class Call:
         self._name("c", f"probe{self._facts.round}", Call.read_counter)
         await self.add(is_patient=True)
 
-    async def _add_under_lock(self) -> None:
+    async def add_slowly(self) -> None:
+        """Hold the lock for some milliseconds between the read and the write."""
+        self._name("c", "", Call.read_counter)
+        await self._add_under_lock(self._rng.randint(1, 30_000))
+
+    async def _add_under_lock(self, micros: int = 0) -> None:
         held = await self._client.acquire(f"{self.name}/counter", keep=self._rng.random() < 0.7)
         try:
             await self._pin(held, True)
+            if micros:
+                await self._program.process.sleep(micros)
             history = self._sum()
             value = int(held.value or 0) + (amount := history.add(self.now))
             held.value = b"%d" % value
@@ -386,6 +396,40 @@ class Call:
                 finally:
                     facts.reporting -= 1
                 facts.met["recovery reported"] += 1
+
+    async def install(self, owner: int) -> None:
+        """Replace a user's counter, as ``dlm.monitoring.stored_facts.install`` does."""
+        self._facts.audits.setdefault(self.name, (self._era, owner, Call.read_counter))
+        await self._program.process.sleep(self._rng.randint(1, 15_000))
+        history, key = self._sum(), key_for("counter", self.name)
+        amount, replacement = history.replace(self.now)
+        args = {"rows": [[key, counter_row(key, amount, None, owner)]], "repeat": False}
+
+        async def ask(session: Session) -> str:
+            reply = session.request("install_facts", dict(args))
+            await self._program.process.wait(reply.done, None, reply)
+            if isinstance(reply.error, RequestFailed):
+                return reply.error.code
+            if reply.error is not None:
+                return "lost"
+            return reply.result.get("retry") or dict(reply.result["refused"]).get(key, "ok")
+
+        for _ in range(6):
+            outcome = await self._client._attempt(ask)
+            self._facts.met[f"install: {outcome}"] += 1
+            self._facts.trace(f"{self._program}: sets {self.name} to {amount}: {outcome}")
+            if outcome == "ok":
+                self._confirmed(replacement)
+                if amount:
+                    history.additions[amount].told(self.now)
+                return
+            args["repeat"] = args["repeat"] or outcome == "lost"
+            if outcome not in ("lost", "view", "disks", "busy"):
+                break
+            await self._program.process.sleep(self._rng.choice([5_000, self._lease // 2]))
+        if amount and not args["repeat"]:
+            self._judge(history.refused, amount)
+            history.deletions.remove(replacement)
 
     async def accept_loss(self) -> None:
         """Let the facts count as they are."""

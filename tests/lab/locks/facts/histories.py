@@ -81,6 +81,12 @@ class Sum:
         self.deletions.append(Change("deleted", now))
         return self.deletions[-1]
 
+    def replace(self, now: int) -> tuple[int, Change]:
+        """A call begins that may set the counter to the returned amount: a deletion and an addition in one step."""
+        amount = self.add(now)
+        self.deletions.append(Change(amount, now))
+        return amount, self.deletions[-1]
+
     def refused(self, amount: int) -> None:
         """That call has promised that it has added nothing."""
         if (addition := self.additions.pop(amount)).known < math.inf:
@@ -98,7 +104,8 @@ class Sum:
                         raise Violation("FACT-LOST", f"{said}, with {addition}, although it was {each}")
                 addition.told(now)
             elif addition.known < began:
-                if not (causes := [each for each in self.deletions if each.known >= addition.began]):
+                causes = [each for each in self.deletions if each.known >= addition.began and each.value != amount]
+                if not causes:
                     raise Violation("FACT-LOST", f"{said}, without {addition}")
                 if len(causes) == 1:
                     causes[0].told(now)

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from dlm.node.locks import deferred_replies
+from dlm.node.operators.fact_installs import FactInstalls
 from dlm.node.transitions import Transitions
 from dlm.table.copies import surviving_state
 from dlm.table.copies.keep_time import KeepTime
-from dlm.table.facts import Facts
+from dlm.table.facts import Facts, installation
 from tests.lab.mutant import FIRST, Mutant, episodes
 from vsync.store import copies
 from vsync.store.store import Store
@@ -49,4 +50,16 @@ MUTANTS = (
             "    if facts.source and said[me] == said[facts.source]:\n"
             "        decision = ViewDecision(displaced=decision.displaced, facts=facts._replace(source=me))"),
         needs=episodes("strand")),
+    # INSTALL
+    Mutant("a locked value is replaced", "FACT-LOST",
+        (installation._put_pin, " or any(who != PIN for who in resource.locks)", ""),
+        needs=lambda plan: "install" in plan.calls),
+    Mutant("an installation is confirmed before it is stored", "FACT-LOST",
+        (FactInstalls.outcome, "reply_when_stored", "reply_when_stable"), is_scripted=True),
+    Mutant("a repeated installation undoes later changes", "FACT-LOST",
+        (installation.on_install, "if install.is_repeat and", "if False and"), is_scripted=True),
+    Mutant("an installation counts in a later view", "TABLE",
+        (installation.on_install, "!= table.ring:", "is None:"), is_scripted=True),
+    Mutant("an installation is sent to a member of the last release", "TABLE",
+        (FactInstalls._why_not_now, "older_members(view, INSTALLS_FACTS)", "()"), is_scripted=True),
 )  # fmt: skip

@@ -50,6 +50,7 @@ def draw(seed: int) -> Plan:
         name: rng.choice(each) for name, each in TINY.items() if name.startswith(_SHRUNK) and rng.random() < 0.3
     }
     is_remote = rng.random() < 0.15 and faults.options.quorum.excludes
+    calls += ("install",) * ("count" in calls and rng.random() < 0.6)
     return Plan(
         faults.options, faults.episodes, faults.diskless, faults.upgrades, calls, is_remote, {**_SHORT, **tiny}
     )

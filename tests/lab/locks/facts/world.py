@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import replace
+from functools import partial
 
 from dlm.client.session.flows import Flow
 from dlm.node.service import DlmService
@@ -111,7 +112,18 @@ class World(Stage):
         way = getattr(Call, rng.choice(self.plan.calls))
         limit = rng.choice([rng.randint(1, 5_000), self.timing.lease, *[8 * self.timing.lease] * 4, None, None])
         uid = USERS[rng.random() < 0.25]
+        if way is Call.install:
+            self._install(host, uid, limit)
+            return
         self.call(way, None if self.plan.remote and rng.random() < 0.3 else host, uid, limit)
+
+    def _install(self, host: SimNode, owner: int, limit: int | None) -> None:
+        """An operator sets a counter, often while its owner changes it."""
+        name = f"c{self.guarantee.era}.{owner}.{self.rng.choice(['x', 'set.x'])}"
+        if self.rng.random() < 0.7:
+            elsewhere = self.rng.choice(self.running() or [host])
+            self.call(self.rng.choice([Call.add, Call.add_slowly]), elsewhere, owner, limit, name)
+        self.call(partial(Call.install, owner=owner), host, OPERATOR, limit, name)
 
     def audit(self, host: SimNode, most: int | None = None) -> None:
         """Read the facts of this era again: all of them, or the ``most`` recent that are no lockspaces."""

@@ -51,6 +51,16 @@ def test_a_deleted_counter_does_not_return():
     assert broken_rule(counter.read, 1, 4, 5) == "FACT-LOST"
 
 
+def test_a_replacement_removes_earlier_additions_and_excuses_no_loss_of_its_own():
+    counter = Sum("c")
+    counter.read(1, 0, 1, counter.add(0))
+    amount, replacement = counter.replace(2)
+    replacement.told(3)
+    counter.read(amount, 4, 5)
+    assert broken_rule(counter.read, 1 + amount, 6, 7) == "FACT-LOST"
+    assert broken_rule(counter.read, 0, 6, 7) == "FACT-LOST"
+
+
 def test_a_register_keeps_the_last_value_that_was_told():
     register = Register("r")
     register.change("old", 0).told(1)

@@ -20,7 +20,7 @@ def test_the_first_seeds_break_no_rule_and_meet_all_that_matters():
     wanted = (
         "table lost", "job skipped", "stranger refused", "lockspace created", "recovery reported", "loss accepted",
         "call: outdated", "call: no_state_dir", "call: OutcomeUnknown", "a majority must continue", "nodes: set",
-        "bad disks judged", "silence judged",
+        "bad disks judged", "silence judged", "install: ok", "install: busy",
     )  # fmt: skip
     met = meet_all("facts", (*wanted, *EPISODES), least=100)
     assert met["result judged"] > 10 * 100
