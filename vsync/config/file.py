@@ -130,11 +130,7 @@ def load_site(file: str, all_keys: bool = True) -> Site:
         _daemon(root, _NEW_NODE.name)
         _timers(root.table("timing"), Timing())
         _rules(root, SharedSettings(), True)
-        read_groups(root.table("group"))
-        _states(root.table("states"))
-        read_remote(root.table("remote"))
         _sections(root)
-        root.end()
     return site
 
 
@@ -152,7 +148,7 @@ def check_declared(file: str, may_found: bool) -> None:
     """
     root, cluster = _root(file), load_site(file).cluster
     shared = _shared(root, SharedSettings(), True) if may_found else SharedSettings()
-    config = ClusterConfig(cluster, _NEW_NODE.node, (_NEW_NODE,), sections=_sections(root))
+    config = ClusterConfig(cluster, _NEW_NODE.node, (_NEW_NODE,), sections=_service_tables(root))
     load_services(replace(config._with_settings(shared), _stored_peers=True))
 
 
@@ -275,12 +271,8 @@ def _settings(
         peers = tuple(replace(peer, addresses=peer.addresses[: len(listen) or 1]) for peer in peers)
     shared, unset = _shared_of_node(root, stored)
     timing, quorum, answer = shared.timing, shared.quorum, shared.answer
-    groups, states = read_groups(root.table("group")), _states(root.table("states"))
     client_port = default_client_port((listen or me.addresses)[0], peers, transport.kind) if joined else ""
-    remote = read_remote(root.table("remote"), client_port)
-    sections = _sections(root) | ({"group": groups} if groups else {}) | ({"remote": remote} if remote else {})
-    sections |= {"states": states} if states else {}
-    root.end()
+    sections = _sections(root, client_port)
     config = ClusterConfig(name, me.node, peers, timing, history=daemon.history, quorum=quorum, sections=sections)
     admitted_in = (stored and stored.node_list.added_in(stored.node)) or 0
     config = replace(config, _stored_peers=joined is not None, answer=answer, _admitted_in=admitted_in, unset=unset)
@@ -479,7 +471,19 @@ def _daemon(root: Section, node: str, state_dir: str | os.PathLike[str] | None =
     return config
 
 
-def _sections(root: Section) -> dict[str, dict[str, Any]]:
+def _sections(root: Section, client_port: str = "") -> dict[str, dict[str, Any]]:
+    """Read all remaining tables, for every kind of host, and refuse unknown ones. A new table belongs here."""
+    own: dict[str, dict[str, Any]] = {
+        "group": read_groups(root.table("group")),
+        "remote": read_remote(root.table("remote"), client_port),
+        "states": _states(root.table("states")),
+    }
+    sections = _service_tables(root) | {name: table for name, table in own.items() if table}
+    root.end()
+    return sections
+
+
+def _service_tables(root: Section) -> dict[str, dict[str, Any]]:
     """Return the tables that have the name of a service, as they are. Each service checks its own."""
     if not set(root.values) - set(root.known):
         return {}  # looking for services takes time
