@@ -122,13 +122,18 @@ class Storing:
         self._replica, self._replies, self._store = replica, replies, replica.store
         self._is_due = False
         self.is_active = False  #: it is due, or the store has a deadline
-        self._store.on_progress = self.wake
+        self._store.on_progress, self._store.last_change = self.wake, self._last_change
         replica.schedule.add(Stage.LOCKS, self, "is_active", self._next_deadline, self._run, quiet=True)
 
     def wake(self) -> None:
         """Something has changed: a fact, the view, the table, or what is stored. Plain inputs can do that too."""
         self._is_due = self.is_active = self._store.is_attached
         self._replica.schedule.invalidate()
+
+    def _last_change(self) -> int | None:
+        replica, facts = self._replica, self._replica.table.facts
+        is_settled = replica.may_reply and not replica.backlog.busy and replica.provisional.state is None
+        return facts.last if is_settled and self._store.rows is facts.rows else None
 
     def _next_deadline(self) -> int | None:
         return self._replica.now if self._is_due else self._store.deadline

@@ -110,6 +110,9 @@ LAST_REQUESTS = [
     ("nodes", "end_probation", {"node": 2}),
     ("node", "reload_keys", {"force": True}),
     ("node", "rows", {"store": "facts"}),
+    ("node", "snapshot", {"store": "facts"}),
+    ("node", "snapshot", {"store": "states", "own": True}),
+    ("node", "block", {"key": bytes(32)}),
     *(("node", verb, {}) for verb in MANAGEMENT_VERBS),  # these cores have no management, and refuse them
     ("node", "bootstrap", {"override": True}),
     *(("nodes", verb, {"node": 3, **_NODE}) for verb in ("set", "replace")),

@@ -143,7 +143,7 @@ def test_the_secret_is_in_no_output_and_does_not_cross_the_network(rig):
         "output": "\n".join(rig.transcript).encode(),
         "process": (a.disk / "process").read_bytes(),
         "backup": (a.disk / "saved").read_bytes()
-        + base64.b64decode((a.disk / "saved").read_text().split("-----")[2]),
+        + b"".join(map(base64.b64decode, (a.disk / "saved").read_text().split("-----")[2].split("."))),
     }
     places |= {f"log of {each}": each.log().encode() for each in machines}
     recordings = list((a.dir / "state/flight").glob("*.rec"))

@@ -16,8 +16,8 @@ import pytest
 import dlm
 import vsync
 from tests.managed.hosts import VSYNC, Hosts
+from tests.vsync.backup.files import read_backup
 from tests.waiting import until
-from vsync.cluster.keystore.backup import read_backup
 from vsync.cluster.keystore.contents import MAX_BYTES, Client
 from vsync.ipc.framing import MAX_IPC_FRAME
 from vsync.ipc.remote.key_changes import certificate_of, new_pem
@@ -185,6 +185,20 @@ def test_backup_is_for_operators_and_replaces_only_backups(hosts):
     assert refused.value.code == "denied"
 
 
+def test_a_node_without_a_quorum_saves_a_backup_that_restores_the_cluster(hosts):
+    hosts.three()
+    with vsync.connect(hosts.url("a")) as client, vsync.ReplicatedDict(client, "shared") as shared:
+        shared["key"] = "value"
+    for name in "bc":
+        hosts.stop(name, signal.SIGKILL)
+    assert json.loads(hosts("a", "backup", "saved", "--json"))["own_copy"]
+    lose_disk(hosts, "a")
+    restore(hosts, "a")
+    hosts("a", "states", "accept-loss")
+    with vsync.connect(hosts.url("a")) as client, vsync.ReplicatedDict(client, "shared") as shared:
+        assert shared["key"] == "value"
+
+
 def test_backup_does_not_replace_that_of_another_cluster_with_the_same_name(hosts):
     hosts.init("a")
     hosts("a", "backup", "saved")
@@ -211,7 +225,7 @@ def test_the_answer_of_a_cluster_survives_a_restore_and_a_join(hosts, answer):
     hosts.init()
     hosts("a", "config", "set", "timing.keep_ms=0", *["locks.answer=delivery"] * (answer == "delivery"))
     hosts("a", "backup", "saved")
-    assert "BACKUP 2-" in (hosts.folder / "saved").read_text()
+    assert "BACKUP 3-" in (hosts.folder / "saved").read_text()
     lose_disk(hosts, "a")
     hosts("b", "join", restore(hosts, "a")["invitations"][0]["text"])
     subprocess.run([sys.executable, "-P", "-m", "dlm", "accept-loss", "--url", hosts.url("a")], check=True)

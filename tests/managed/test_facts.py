@@ -13,7 +13,7 @@ import dlm
 from dlm.node.facts import QUOTAS
 from dlm.table.grants.pins import Purpose
 from tests.managed.hosts import Hosts
-from vsync.cluster.keystore.backup import read_backup
+from tests.vsync.backup.files import read_backup
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
@@ -90,7 +90,7 @@ def test_outdated_facts_do_not_overwrite_an_earlier_backup(hosts):
     hosts.stop("a", signal.SIGKILL)
     (hosts.folder / "a/state/facts.db").unlink()
     hosts("a", "start")
-    assert "dlm accept-loss" in hosts.refusal("a", "backup", "saved")
+    assert "own copy" in hosts.refusal("a", "backup", "saved")
     assert (hosts.folder / "saved").read_text() == earlier
     hosts("a", "backup", "other")
 

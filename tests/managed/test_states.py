@@ -60,24 +60,27 @@ def test_replacing_all_disks_in_turn_loses_no_write(hosts):
     assert read(hosts.url("c")) == dict.fromkeys([*keys, *"abc"], LARGE)
 
 
-def test_after_a_restore_every_name_is_lost_until_the_operator_accepts_that(hosts):
+def test_after_a_restore_every_name_is_lost_until_the_operator_accepts_that(hosts, monkeypatch):
+    monkeypatch.chdir(hosts.folder)  # the import saves the state that it replaces
     hosts.init()
     url = hosts.url("a")
-    for name in ("exported", "forgotten"):
+    for name in ("exported", "saved"):
         write(url, "key", name)
     hosts("a", "backup", "saved")
+    write(url, "later", "exported")
     assert run(["states", "export", "exported", str(hosts.folder / "export"), "--url", url]) == 0
     lose_disk(hosts, "a")
     done = hosts.attempt("a", "restore", "saved", "--yes")
     assert done.returncode == 0, done.stderr
     assert "vsync states accept-loss" in done.stderr
-    for name in ("exported", "forgotten", "new"):
+    for name in ("exported", "saved", "new"):
         with pytest.raises(vsync.StateLost):
             read(url, name)
     assert "states_outdated" in codes(hosts, "a")
-    assert run(["states", "import", str(hosts.folder / "export"), "--url", url]) == 0
+    assert run(["states", "import", str(hosts.folder / "export"), "--replace", "--url", url]) == 0
     assert run(["states", "accept-loss", "--url", url]) == 0
-    assert (read(url, "exported"), read(url, "forgotten")) == ({"key": LARGE}, {})
+    assert read(url, "exported") == {"key": LARGE, "later": LARGE}
+    assert (read(url, "saved"), read(url, "new")) == ({"key": LARGE}, {})
     assert "states_outdated" not in codes(hosts, "a")
 
 

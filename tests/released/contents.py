@@ -22,8 +22,8 @@ from dlm.table.copies.stored_facts import STORE, load_names, load_spaces
 from dlm.table.grants.pins import PIN
 from dlm.table.lockspace_options import Configured
 from dlm.table.table import Table
+from tests.vsync.backup.files import read_backup
 from vsync import ClusterKey
-from vsync.cluster.keystore.backup import read_backup
 from vsync.cluster.keystore.folder import Folder
 from vsync.cluster.keystore.wishes import Wishes
 from vsync.cluster.seeds.disk import Disk

@@ -17,8 +17,8 @@ from tests.released.cluster import EIGHTH, LIMIT_S
 from tests.released.contents import facts_in
 from tests.released.samples_of_0_7_0 import BACKUP, CHOSEN, KILLED, OWNER, STOPPED
 from tests.released.stored_hosts import unpack
+from tests.vsync.backup.files import read_backup
 from tests.vsync.memory_nodes import Nodes
-from vsync.cluster.keystore.backup import read_backup
 from vsync.cluster.keystore.folder import Folder
 from vsync.core import flight_recorder
 from vsync.core.saved_state import stamp_and_content

@@ -88,7 +88,7 @@ SIZES = {
     "Client keys": ["vsync.ipc.remote.key_changes:MAX_KEYS"],
     "Configuration file": ["vsync.config.toml:MAX_MIB", "vsync.config.toml:MAX_DEPTH"],
     "Path of a socket": ["vsync.config.file:MAX_SOCKET_PATH"],
-    "Backup file": ["vsync.cluster.keystore.backup:MAX_MIB"],
+    "Backup file": ["vsync.backup.file:MAX_MIB"],
     "Recordings": [
         "vsync.helpers.files:MAX_RECORDING_MIB",
         "dlm.node.inspection.recording:MOST",

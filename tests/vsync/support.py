@@ -10,6 +10,7 @@ from vsync.core.core import CoreOutput, Push, Reply
 from vsync.core.overload import Admission, UnderWay
 from vsync.ring.outputs import LogEvent, Stopped
 from vsync.service import Credentials, Service
+from vsync.services.states import StateService
 from vsync.services.status import StatusService
 from vsync.types.views import ClusterConfig, Member, Peer, View
 
@@ -36,7 +37,7 @@ class FakeCore:
         self.config = config
         self.me = Member(config.node, 7)
         self.view: View | None = None
-        self.by_name: dict[str, Service] = {s.name: s for s in (*services, StatusService())}
+        self.by_name: dict[str, Service] = {s.name: s for s in (*services, StatusService(StateService()))}
         self.io_status: Callable[[], dict[str, Any]] = dict
         self.under_way, self.admission = UnderWay(), Admission()
         self.opened: dict[int, Credentials] = {}

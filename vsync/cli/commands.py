@@ -89,7 +89,7 @@ _SECTIONS = {
         "version": "Show the version of this program.",
     },
     "Data and recovery": {
-        "backup": "Save client keys, settings, lockspaces, job records and counters.",
+        "backup": "Save all stored data, client keys and settings.",
         "restore": "Recreate a cluster from a backup after all disks have been lost.",
         "states": "List, export, import and delete replicated states.",
         "bootstrap": "Let a new cluster start before all its nodes are present.",

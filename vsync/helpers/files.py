@@ -7,7 +7,6 @@ import io
 import os
 import select
 import stat
-import sys
 from pathlib import Path
 from typing import BinaryIO
 
@@ -18,37 +17,35 @@ SILENT_S = 60  #: a pipe may be silent for this time
 _PIECE = 1 << 20
 
 
-def read_file(path: str | os.PathLike[str], limit_mib: int) -> bytes:
-    """Return the contents of a file or pipe. Raises ``OSError``, whose ``strerror`` tells people why not."""
-    too_large = _too_large(limit_mib)
+def open_to_read(path: str | os.PathLike[str]) -> int:
+    """Return the descriptor of a file or pipe, for ``read_piece``. Raises like ``read_file``."""
     fd = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_NOCTTY)
     try:
-        state = os.fstat(fd)
-        if stat.S_ISCHR(state.st_mode) or stat.S_ISBLK(state.st_mode):
+        if stat.S_IFMT(os.fstat(fd).st_mode) in (stat.S_IFCHR, stat.S_IFBLK):
             raise OSError(errno.EINVAL, "it is a device, not a file")
-        pieces, left = [], limit_mib << 20
-        if state.st_size > left:
-            raise too_large
-        while piece := _read(fd, max(_PIECE, state.st_size)):
+    except BaseException:
+        os.close(fd)
+        raise
+    return fd
+
+
+def read_file(path: str | os.PathLike[str], limit_mib: int) -> bytes:
+    """Return the contents of a file or pipe. Raises ``OSError``, whose ``strerror`` tells people why not."""
+    fd = open_to_read(path)
+    try:
+        pieces, size, left = [], os.fstat(fd).st_size, limit_mib << 20
+        if size > left:
+            raise too_large(limit_mib)
+        while piece := read_piece(fd, max(_PIECE, size)):
             pieces.append(piece)
             left -= len(piece)
             if left < 0:
-                raise too_large
+                raise too_large(limit_mib)
         return b"".join(pieces)
     except MemoryError:
         raise OSError(errno.ENOMEM, "it does not fit into memory") from None
     finally:
         os.close(fd)
-
-
-def read_standard_input(limit_mib: int) -> bytes:
-    """Like ``read_file``, but without a timeout, because a person may be pasting the text or unlocking a vault."""
-    if sys.stdin is None:
-        raise OSError(errno.EBADF, "it is closed")
-    data = sys.stdin.buffer.read((limit_mib << 20) + 1)
-    if len(data) > limit_mib << 20:
-        raise _too_large(limit_mib)
-    return data
 
 
 def decode_text(raw: bytes) -> str:
@@ -114,11 +111,13 @@ def open_private(path: Path) -> BinaryIO:
     return open(descriptor, "wb")
 
 
-def _too_large(limit_mib: int) -> OSError:
+def too_large(limit_mib: int) -> OSError:
+    """Return the error for a file beyond its limit."""
     return OSError(errno.EFBIG, f"it is larger than the limit of {limit_mib} MiB")
 
 
-def _read(fd: int, size: int) -> bytes:
+def read_piece(fd: int, size: int) -> bytes:
+    """Return at most so many bytes, and none at the end. Raises like ``read_file``."""
     poller = new_poll()
     poller.register(fd, select.POLLIN)
     if not poller.poll(SILENT_S * 1000):

@@ -18,6 +18,8 @@ from vsync.service import Service
 from vsync.services.host import NodeHost, check_administrator
 from vsync.services.known_arguments import NODE
 from vsync.services.nodes import OUTSIDE
+from vsync.services.snapshots import Snapshots
+from vsync.services.states import StateService
 from vsync.types.node_list import NodeList
 from vsync.types.status.node import MemberRow, NodeRow, PastView, Quorum, Services, Status, ViewRow
 from vsync.types.status.problem import Problem
@@ -30,8 +32,8 @@ MANAGEMENT_VERBS = (
     "backup", "autopilot", "set_autopilot", "resign", "keep_quorum", "conflict", "withhold_vote",
 )  # fmt: skip
 VERBS = (
-    "status", "members", "groups", "watch", "window", "bootstrap", "record", "reload_keys", "rows",
-    *MANAGEMENT_VERBS,
+    "status", "members", "groups", "watch", "window", "bootstrap", "record", "reload_keys", "snapshot", "rows",
+    "block", *MANAGEMENT_VERBS,
 )  # fmt: skip
 TOO_FEW_COPIES = (
     "the view is primary, but too few members have a copy of the stored facts: start the absent nodes, or if they "
@@ -54,11 +56,11 @@ class StatusService(Service):
     })  # fmt: skip
     host: NodeHost
 
-    def __init__(self) -> None:
+    def __init__(self, states: StateService) -> None:
         self._watchers: set[int] = set()  #: sessions that are sent every view
         self.since = 0  #: when the current view was installed
         self.history = ViewHistory()
-        self._pages = RowPages()
+        self._snapshots = Snapshots(states)
         #: Takes session, request id, verb and arguments of a command on the key store, and replies later.
         self.manage: Callable[[int, int, str, Mapping[str, Any]], None] = _no_management
 
@@ -74,7 +76,7 @@ class StatusService(Service):
     def close(self, session: int, now: int) -> None:
         """A client has gone."""
         self._watchers.discard(session)
-        self._pages.close(session)
+        self._snapshots.close(session)
 
     def request(self, session: int, rid: int, verb: str, args: Mapping[str, Any], now: int) -> None:
         """Handle one of ``VERBS``."""
@@ -105,9 +107,13 @@ class StatusService(Service):
         elif verb == "record":
             check_administrator(host, session)
             host.record(session, rid)
-        elif verb == "rows":
+        elif verb in ("snapshot", "rows"):
             check_administrator(host, session)
-            host.reply(session, rid, self._pages.page(host, session, args))
+            read = self._snapshots.rows if verb == "rows" else self._snapshots.snapshot
+            host.reply(session, rid, read(host, session, args))
+        elif verb == "block":
+            check_administrator(host, session)
+            self._snapshots.block(host, session, rid, args.get("key"))
         else:
             check_administrator(host, session)
             self.manage(session, rid, verb, args)
@@ -250,51 +256,6 @@ def _view_dict(view: View, config: ClusterConfig) -> ViewRow:
 
 def _member_dict(member: Member, config: ClusterConfig) -> MemberRow:
     return {"id": member.node, "name": config.name(member.node), "incarnation": member.incarnation}
-
-
-# -- row pages -------------------------------------------------------------------------------------------------
-# Hands the rows of a store to ``vsync backup``, in pages that fit into a frame and do not hold up the ring.
-
-PAGE_ROWS, PAGE_BYTES = 2000, 256 << 10
-STORE = "facts"  #: The rows of the states are useless without their blocks, and may be unconfirmed.
-
-
-class RowPages:
-    """Each session reads one snapshot, so its pages have the rows of one moment."""
-
-    def __init__(self) -> None:
-        self._unread: dict[int, Iterator[tuple[bytes, bytes]]] = {}  # by session
-
-    def page(self, host: NodeHost, session: int, args: Mapping[str, Any]) -> dict[str, Any]:
-        """Begin with the named ``store``, or continue if none is named. An empty page is the last one."""
-        if (name := args.get("store")) is not None:
-            self._unread[session] = iter(_snapshot(host, name).items())
-        if session not in self._unread:
-            raise RequestFailed("invalid", "the first request must name a store")
-        rows, size = [], 0
-        for key, value in self._unread[session]:
-            rows.append((key, value))
-            size += len(key) + len(value)
-            if size >= PAGE_BYTES or len(rows) >= PAGE_ROWS:
-                break
-        if not rows:
-            self.close(session)
-        return {"rows": rows}
-
-    def close(self, session: int) -> None:
-        """Drop what a session has not read."""
-        self._unread.pop(session, None)
-
-
-def _snapshot(host: NodeHost, name: object) -> dict[bytes, bytes]:
-    """Until its first write in a primary view, a store has the rows of an earlier one, or none."""
-    store, view = host.stores.get(STORE) if name == STORE else None, host.view
-    if store is None:
-        raise RequestFailed("invalid", f"store must be {STORE}, which only a node with the lock service has")
-    if view is None or not view.primary or store.stamp is None or store.stamp.view != view.id:
-        remedy = "see vsync check, or run the command on another member"
-        raise RequestFailed("busy", f"this node has no current copy of the {store.name}; {remedy}")
-    return dict(store.rows)
 
 
 # -- view history ----------------------------------------------------------------------------------------------

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.vsync.backup.files import read_backup
 from tests.vsync.hand_saved import OTHER_ENCODINGS
-from vsync.cluster.keystore.backup import read_backup
 from vsync.cluster.keystore.join_secret import read_secret
 from vsync.config.toml import read_toml
 from vsync.errors import VsyncError

@@ -2,33 +2,34 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
-import zlib
-from dataclasses import replace
+import sys
+from collections.abc import Iterator, Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from vsync.cli.host.common import listen_option, node_options, opened_place, report_invitations, report_node, tell
-from vsync.cli.options import daemon_options, manage, print_json
-from vsync.client.client import Client, connect
+from vsync.cli.options import EXIT_ERROR, daemon_options, print_json
+from vsync.client.client import connect
 from vsync.errors import ConfigError
-from vsync.helpers.files import replace_file
+from vsync.helpers.text import size_text
 from vsync.helpers.text_table import say
 
 if TYPE_CHECKING:
+    from vsync.backup.file import Progress, SavedBackup
     from vsync.cluster.keystore.backup import Backup
     from vsync.cluster.setup.place import Place
-    from vsync.types.status.node import Status
 
 _ACCEPT = (
     "Job records, counters and lockspaces are {state}, so a job could run again and a number could repeat. Jobs "
     "and counters raise an error until you have checked that and run: dlm accept-loss"
 )
-_NO_STATES = (
-    "Replicated states are not in a backup. Every name raises StateLost until you have imported your exports with "
-    "vsync states import, and run: vsync states accept-loss"
+_ACCEPT_STATES = (
+    "Replicated states are {state}. Every name raises StateLost until you have imported any newer exports with "
+    "vsync states import --replace, and run: vsync states accept-loss"
 )
 
 
@@ -37,39 +38,40 @@ _NO_STATES = (
 @click.option("--dir", "folder", metavar="DIR", help="Connect to the node whose files are in this directory.")
 @daemon_options
 def backup(file: str, folder: str | None, url: str | None, as_json: bool) -> int:
-    """Save a managed cluster's client keys, settings, lockspaces, job records and counters in FILE.
+    """Save all stored data in FILE: replicated states, lockspaces, job records and counters.
 
-    Keep the file secret, and store it somewhere other than on the nodes. Make a new backup regularly, and after
-    each change to client keys, settings or nodes. The command overwrites an earlier backup of the same cluster,
-    unless a loss has yet to be accepted. It overwrites no other file.
+    The backup of a managed cluster also has its client keys and settings. Keep the file secret, and store it
+    somewhere other than on the nodes. Make a new backup regularly, and after each change to client keys, settings
+    or nodes. Programs may continue to write meanwhile.
 
-    The backup has no replicated states. Save those with "vsync states export".
+    The command overwrites an earlier backup of the same cluster, unless the cluster has had a loss or a restore
+    since. It overwrites no other file.
+
+    Without a quorum or during a loss, it saves the node's own copy, and only to a new file. If a state cannot be
+    read, it saves the rest only to a new file, and the exit code is 1.
     """
-    from vsync.cluster.keystore.backup import MAX_MIB, Backup
+    from vsync.backup.file import STATES
+    from vsync.backup.making import write_backup
     from vsync.cluster.setup.place import Place, writing
-    from vsync.monitoring.health.stores import STORE, outdated
 
-    with connect(url if folder is None else Place.of(folder).configured().socket, "vsync") as client:
-        reply = manage(client, "backup")
-        stores = {STORE: _rows(client, STORE)} if STORE in client.status(brief=True).get("stores", ()) else {}
-        is_outdated = bool(outdated(cast("Status", client.status(brief=True))))  # now: the rows wait for a view
-    try:
-        saved = Backup.unpack(zlib.decompress(reply["zlib"])) if "zlib" in reply else Backup.parse(reply["text"])
-    except (ValueError, zlib.error) as e:
-        raise ConfigError(f"the daemon's backup cannot be checked: {e}") from None
-    target, text = Path(os.path.realpath(file)), (saved := replace(saved, stores=stores)).text()
-    if len(text) > MAX_MIB << 20:
-        raise ConfigError(f"vsync restore cannot read more than {MAX_MIB} MiB; delete unused counters first")
-    with writing(target):
-        _check_replaceable(target, saved, is_outdated)
-        replace_file(target, text.encode(), 0o600)
+    target = Path(os.path.realpath(file))
+    url = url if folder is None else Place.of(folder).configured().socket
+    with connect(url, "vsync") as client, writing(target), _progress("Saving") as progress:
+        written = write_backup(client, file, may_replace=True, progress=progress)
+    summary = _summary(written.cluster.rpartition("/")[0], written.made, written.managed, written.rows)
     if as_json:
-        print_json({"file": target, **_summary(saved)})
+        more = {"states": written.states, "own_copy": written.own_copy, "missing": written.missing}
+        print_json({"file": target, **summary, **more})
     else:
-        say(f"Wrote {file} (cluster {saved.cluster}, client keys: {len(saved.clients)}). Keep it secret.")
-    if not stores:
-        tell("The backup has no lockspaces, job records or counters, because this daemon does not store them.")
-    return 0
+        keys = f", client keys: {len(summary['clients'])}" if written.managed else ""
+        say(f"Wrote {file} (cluster {summary['cluster']}, states: {len(written.states)}{keys}). Keep it secret.")
+    if written.own_copy:
+        tell(f"It is only this node's own copy, and may lack confirmed writes: {written.own_copy}.")
+    if STATES not in written.rows:
+        tell("It has no replicated states, because the daemon is too old. Upgrade it, or run vsync states export.")
+    for missing in written.missing:
+        tell(f"It lacks {missing}. See vsync check, or run the command on another member.")
+    return EXIT_ERROR if written.missing else 0
 
 
 @click.command()
@@ -90,93 +92,99 @@ def restore(
     """Recreate a cluster from a backup after all disks have been lost.
 
     Like "vsync init", this command starts one node and prints invitations for more hosts. Programs can connect with
-    their existing client keys. All nodes of the old cluster must stay powered off. Job records and counters are
-    refused until you run "dlm accept-loss", because they may have changed after the backup. Replicated states are
-    not in the backup, and are refused until you run "vsync states accept-loss".
+    their existing client keys. All nodes of the old cluster must stay powered off. The stored data may have
+    changed after the backup. Job records and counters are therefore refused until you run "dlm accept-loss", and
+    replicated states until you run "vsync states accept-loss". The backup must be that of a managed cluster.
 
     If FILE is "-", the backup is read from standard input. A pipe then requires --yes.
 
     If the command is interrupted, run it again to complete the remaining steps.
     """
-    from vsync.cluster.keystore.backup import is_standard_input, read_backup
+    from vsync.backup.file import FACTS, STATES, is_standard_input, open_backup
     from vsync.cluster.setup.restore import restore
     from vsync.cluster.setup.service import Daemon
 
     if is_standard_input(file) and not yes and not os.isatty(0):
         raise click.UsageError("standard input cannot supply both the backup and the confirmation; add --yes")
-    saved = read_backup(file)
 
     def confirm() -> None:
-        _describe(saved)
+        _describe(saved, managed)
         if not yes:
             click.confirm(
                 "Are all old nodes permanently gone, and should these keys become valid?", abort=True, err=True
             )
 
-    with opened_place(folder) as place, Daemon(place).search_paused():
-        status, invitations = restore(place, saved, name, addresses, wait, tell, confirm, listen)
-    missing = _missing_settings(place, saved)
-    report_node(place, status, as_json, invitations=invitations, backup=_summary(saved), missing_settings=missing)
+    with contextlib.ExitStack() as stack:
+        with _progress("Checking") as progress:
+            saved = stack.enter_context(open_backup(file, progress))
+        managed = _managed_part(saved)
+        with opened_place(folder) as place, Daemon(place).search_paused(), _progress("Restoring") as progress:
+            status, invitations = restore(
+                place, managed, saved.stores, name, addresses, wait, tell, confirm, listen, progress
+            )
+    missing = _missing_settings(place, managed)
+    summary = _summary(
+        managed.cluster, saved.made, managed, {name: len(each.rows) for name, each in saved.stores.items()}
+    )
+    report_node(place, status, as_json, invitations=invitations, backup=summary, missing_settings=missing)
     if not as_json:
         if missing:
             words = " ".join(f"{key}={str(value).lower()}" for key, value in missing.items())
             tell(f"When all hosts have joined, restore the remaining settings: vsync config set {words}")
-        tell(_ACCEPT.format(state="as old as the backup" if saved.stores else "not in this backup"))
-        tell(_NO_STATES)
+        for store, text in ((FACTS, _ACCEPT), (STATES, _ACCEPT_STATES)):
+            tell(text.format(state="as old as the backup" if store in saved.stores else "not in this backup"))
         report_invitations(place, invitations)
     return 0
 
 
-def _rows(client: Client, store: str) -> dict[bytes, bytes]:
-    """A node lacks a current copy for a moment after each view change."""
-    from vsync.cluster.management.changes import persist
+@contextlib.contextmanager
+def _progress(action: str) -> Iterator[Progress]:
+    """On a terminal, show one line that is erased when the action has finished."""
+    shown, is_terminal = "", sys.stderr is not None and sys.stderr.isatty()
 
-    rows: dict[bytes, bytes] = {}
-    page = persist(lambda: manage(client, "rows", store=store))["rows"]
-    while page:
-        rows.update(page)
-        page = manage(client, "rows")["rows"]
-    return rows
+    def show(line: str) -> None:
+        nonlocal shown
+        if is_terminal and line != shown:
+            click.echo(f"\r{line:{len(shown)}}\r", nl=False, err=True)
+            shown = line
 
+    def progress(done: int, total: int) -> None:
+        amount = f"{100 * done // total}% of {size_text(total)}" if total else f"{done >> 20} MiB"
+        show("" if done == total else f"{action}: {amount}")
 
-def _check_replaceable(path: Path, saved: Backup, is_outdated: bool) -> None:
-    """The nodes' certificate identifies a cluster: it outlasts a restore, and names are often equal."""
-    from vsync.cluster.keystore.backup import read_backup
-
-    is_empty = path.is_file() and path.stat().st_size == 0
-    if is_empty or not path.exists():
-        return
     try:
-        earlier = read_backup(str(path)) if path.is_file() else None
-    except ConfigError:
-        earlier = None
-    if earlier is None:
-        raise ConfigError(f"{path} exists and is not a backup; choose a different file")
-    if earlier.node_pem != saved.node_pem:
-        raise ConfigError(
-            f"{path} is a backup of a different cluster, possibly its only one; choose a different file"
-        )
-    if is_outdated:
-        raise ConfigError(
-            f"{path} may have job records and counters that the cluster has lost; choose a different file, or run "
-            "dlm accept-loss first"
-        )
+        yield progress
+    finally:
+        show("")
 
 
-def _summary(saved: Backup) -> dict[str, Any]:
+def _managed_part(saved: SavedBackup) -> Backup:
+    if saved.managed is None:
+        raise ConfigError(
+            "this backup has no keys or settings, because it is partial or its cluster has static configuration; "
+            "start the cluster, and then run vsync recover --from FILE"
+        )
+    return saved.managed
+
+
+def _summary(cluster: str, made: int, managed: Backup | None, rows: Mapping[str, int]) -> dict[str, Any]:
     from vsync.cluster.management.invited_hosts import time_text
     from vsync.ipc.remote.key_list import ClientKey
 
-    clients = [ClientKey(*client).row() for client in saved.clients]
-    rows = {name: len(rows) for name, rows in saved.stores.items()}
-    return {"cluster": saved.cluster, "made": time_text(saved.made), "clients": clients, "rows": rows}
+    clients = [ClientKey(*client).row() for client in managed.clients] if managed else []
+    return {"cluster": cluster, "made": time_text(made), "clients": clients, "rows": rows}
 
 
-def _describe(saved: Backup) -> None:
-    summary, timing = _summary(saved), saved.settings.timing
-    tell(f"This backup of cluster {saved.cluster} was made at {summary['made']}.")
-    tell(f"Its nodes were {', '.join(f'{node.name} at {node.addresses[0]}' for node in saved.nodes)}.")
-    if saved.clients:
+def _describe(saved: SavedBackup, managed: Backup) -> None:
+    summary, timing = _summary(managed.cluster, saved.made, managed, {}), managed.settings.timing
+    tell(f"This backup of cluster {managed.cluster} was made at {summary['made']}.")
+    if saved.own_copy:
+        tell(f"It is only one node's own copy, and may lack writes from before that time: {saved.own_copy}.")
+    for name, store in saved.stores.items():
+        if store.gaps:
+            tell(f"Its {name} are incomplete: {store.gaps}.")
+    tell(f"Its nodes were {', '.join(f'{node.name} at {node.addresses[0]}' for node in managed.nodes)}.")
+    if managed.clients:
         tell("These client keys become valid, even if they were revoked after that date:")
     else:
         tell("It has no client keys.")

@@ -1,17 +1,16 @@
-"""The file that ``vsync backup`` writes: what a managed cluster cannot make again.
+"""The managed part of a backup (``vsync.backup``): what a managed cluster cannot make again.
 
 It has no cluster key, no votes and no invitations. A restored cluster gets a new cluster key, so a node of the
-old cluster cannot talk to it. The file is text, so that password managers and editors do not damage it.
+old cluster cannot talk to it.
 
-Format 2 appends the rows of the stores (``vsync.store``) to format 1. They do not fit into a frame, so the daemon
-supplies format 1, and the command fetches the rows separately.
+By itself it is a backup of format 1, and the daemon supplies it in that form. Format 2, which release 0.7.0 wrote,
+appends the rows of the facts.
 """
 
 from __future__ import annotations
 
 import base64
 import hashlib
-import os
 import re
 import zlib
 from collections.abc import Mapping
@@ -21,16 +20,12 @@ from typing import NamedTuple
 import msgpack
 
 from vsync.cluster.keystore.contents import Client
-from vsync.errors import ConfigError
-from vsync.helpers.files import as_text, read_file, read_standard_input
-from vsync.helpers.pasted_keys import may_be_secret
 from vsync.helpers.shapes import COUNT, either, unpacked
 from vsync.types.settings import Settings
 
-VERSION = 2  #: the newest; see ``Backup.version``
-MAX_MIB = 1024
+VERSION = 2  #: see ``Backup.version``
 _SUM_BYTES = 16
-_COMMENT = "# A backup for vsync restore. Keep it secret."
+COMMENT = "# A backup for vsync restore. Keep it secret."
 _BEGIN = re.compile(r"-----BEGIN VSYNC BACKUP ([0-9]{1,6})-----([^-]*)")
 _CLIENT = (str, COUNT, COUNT, str, bytes)
 _FIELDS = (range(1 << 36), str, str, COUNT, COUNT, bytes, [(str, [str])], str, [_CLIENT])
@@ -46,7 +41,7 @@ class FormerNode(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Backup:
-    """The contents of a backup. Its ``repr`` shows no secret."""
+    """The managed part, or a whole backup of format 1 or 2. Its ``repr`` shows no secret."""
 
     made: int  #: seconds since 1970
     cluster: str
@@ -75,7 +70,7 @@ class Backup:
     def text(self) -> str:
         """Return the file. It contains the secret."""
         lines, label = base64.encodebytes(self.pack()).decode(), f"VSYNC BACKUP {self.version}"
-        return f"{_COMMENT}\n-----BEGIN {label}-----\n{lines}-----END {label}-----\n"
+        return f"{COMMENT}\n-----BEGIN {label}-----\n{lines}-----END {label}-----\n"
 
     @classmethod
     def parse(cls, text: str) -> Backup:
@@ -109,28 +104,6 @@ class Backup:
         clients = tuple(map(Client._make, clients))
         stores = {name: _rows(packed) for stores in more for name, packed in stores}
         return cls(made, cluster, transport, mtu, ring_seq, settings, nodes, pem, clients, stores)
-
-
-def is_standard_input(path: str) -> bool:
-    """True for ``-``, unless that is an existing file: ``vsync backup -`` writes one."""
-    return path == "-" and not os.path.exists(path)
-
-
-def read_backup(path: str) -> Backup:
-    """Read a file, a pipe or standard input. Raises ``ConfigError``."""
-    if may_be_secret(os.fspath(path)):
-        raise ConfigError(
-            "the argument seems to be a file's contents, not its path; "
-            "give the path of the backup, or pipe its text into vsync restore - --yes"
-        )
-    is_piped = is_standard_input(path)
-    source = "standard input" if is_piped else path
-    try:
-        return Backup.parse(as_text(read_standard_input(MAX_MIB) if is_piped else read_file(path, MAX_MIB)))
-    except OSError as e:
-        raise ConfigError(f"{source} cannot be read: {e.strerror}") from None
-    except ValueError as e:
-        raise ConfigError(f"{source} cannot be restored: {e}") from None
 
 
 def _rows(packed: bytes) -> dict[bytes, bytes]:

@@ -48,7 +48,7 @@ _ARGUMENTS: dict[str, dict[str, Any]] = {
     "clients": {},
     "add_client": {"name": str, "uid": _ID, "gid": _ID, "certificate": bytes, "operator": bool},
     "revoke_client": {"name": str},
-    "backup": {},
+    "backup": {"own": bool},
     "autopilot": {},
     "set_autopilot": {
         "secret": either(is_key, None), "revoke": bool, "expect": either(range(1, MOST_EXPECTED + 1), None),
@@ -80,12 +80,12 @@ class Commands:
 
     async def run(self, verb: str, args: Mapping[str, Any], uid: int) -> Mapping[str, Any]:
         """Return the reply to the user ``uid``. Raises ``VsyncError``."""
-        shape, args = _ARGUMENTS[verb], {"voters": None, **args}  # the only optional argument
+        shape, args = _ARGUMENTS[verb], {"voters": None, "own": False, **args}  # the optional arguments
         if not fits(dict(args), shape):
             raise RequestFailed("invalid", f"{verb} needs these arguments: {', '.join(shape)}")
         result: Mapping[str, Any] = await getattr(self, f"_{verb}")(**{name: args[name] for name in shape})
         is_routine = verb == "conflict" or (verb == "withhold_vote" and not result["changed"])  # of the supervisor
-        if (shape and not is_routine) or verb == "backup":
+        if shape and not is_routine:
             what = {name: args[name] for name in shape if name not in ("certificate", "secret")}
             _log.warning("key_store_command", command=verb, by=uid, arguments=what)
         return result
@@ -93,8 +93,11 @@ class Commands:
     async def _adopt(self, anew: bool) -> dict[str, Any]:
         return {"needed": await adopt(self._node, self._members, self._local, self._changes, anew)}
 
-    async def _backup(self) -> dict[str, Any]:
-        standing, store = await self._changes.present(PATIENCE_S)
+    async def _backup(self, own: bool) -> dict[str, Any]:
+        """``own``: take this node's key store, which needs no quorum."""
+        standing, store = self._node.standing(), self._local.present
+        if not own or store is None or not standing.ring_seq:
+            standing, store = await self._changes.present(PATIENCE_S)
         backup = Backup(
             made=int(time.time()),
             cluster=self._node.cluster,

@@ -6,12 +6,13 @@ import hashlib
 import secrets
 import shutil
 import ssl
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from functools import partial
 from typing import Any
 
+from vsync.backup.file import STATES, Progress, no_progress
 from vsync.cluster.keystore.backup import Backup, FormerNode
 from vsync.cluster.keystore.contents import KeyStore
 from vsync.cluster.keystore.folder import Folder, StoredNode
@@ -35,7 +36,10 @@ from vsync.ipc.remote.key_changes import certificate_of
 from vsync.ring.membership.admission import HIGHEST_LEAP, RING_MARGIN
 from vsync.ring.state_record import StateRecord
 from vsync.runtime.storage.state_directory import STORES, StateDirectory
+from vsync.services.states.catalog import Catalog
+from vsync.store.blocks import size_of
 from vsync.store.copies import Copy, Stamp
+from vsync.store.saved import SavedStore
 from vsync.transport.cluster_key import ClusterKey, Keys
 from vsync.types.node_list import NodeList, Peer, parse_address
 from vsync.types.settings import Settings
@@ -44,6 +48,7 @@ from vsync.types.views import RingId
 _HALF_ID_BYTES = 4
 _FIRST_SERIAL = 1  #: of the key store, until the first invitation or client key is made
 _START_S = 60.0
+_BATCH_BYTES = 4 << 20  #: of blocks in one transaction
 #: Above an empty copy, and below every view of the restored cluster. Programs may have been told of later changes.
 _RESTORED = Stamp(RingId(0, 1), 0, is_binding=False)
 
@@ -51,12 +56,14 @@ _RESTORED = Stamp(RingId(0, 1), 0, is_binding=False)
 def restore(
     place: Place,
     backup: Backup,
+    stores: Mapping[str, SavedStore],
     name: str,
     given: Sequence[str],
     seconds: float,
     tell: Callable[[str], None],
     confirm: Callable[[], None],
     listen: Sequence[str] = (),
+    progress: Progress = no_progress,
 ) -> tuple[Mapping[str, Any], list[dict[str, Any]]]:
     """Return the same as ``init``. ``confirm`` is called before the node is written. Raises ``VsyncError``."""
     wishes = Wishes(backup.cluster, name, given, "", listen=own_listen(place, listen, given))
@@ -74,7 +81,7 @@ def restore(
         _check_cluster_is_gone(place, backup)  # the question may have been open for a long time
         Daemon(place).stop()
         check_nobody_calls(Command.RESTORE, host, own, wishes)
-        place.write_state(_first_node(backup, own), partial(_write_past, backup))
+        place.write_state(_first_node(backup, own), partial(write_past, backup, stores, progress))
     if not place.config.exists():
         place.write_config(backup.cluster, {"transport": backup.transport, "mtu": backup.mtu}, wishes.listen)
     if _is_unfinished(place):
@@ -177,7 +184,9 @@ def _mark(backup: Backup) -> bytes:
     return hashlib.sha256(backup.text().encode()).digest()[:_HALF_ID_BYTES]
 
 
-def _write_past(backup: Backup, directory: StateDirectory) -> None:
+def write_past(
+    backup: Backup, stores: Mapping[str, SavedStore], progress: Progress, directory: StateDirectory
+) -> None:
     """Make the node wait for the old cluster's locks, and continue above its fencing tokens and with its rows.
 
     A store that the backup lacks has lost its rows, so it must not look like that of a new cluster.
@@ -187,7 +196,22 @@ def _write_past(backup: Backup, directory: StateDirectory) -> None:
     directory.former_lease(timing.lease)
     directory.store_keep(timing.keep)
     for name in STORES:
-        directory.open_store(name, Copy(_RESTORED, backup.stores.get(name, {}), is_new=False))
+        saved = stores.get(name)
+        blocks = _batches(saved, progress) if saved is not None and name == STATES else ()
+        directory.open_store(name, Copy(_RESTORED, dict(saved.rows) if saved else {}, is_new=False), blocks)
+
+
+def _batches(states: SavedStore, progress: Progress) -> Iterator[dict[bytes, bytes]]:
+    keys = Catalog(states.rows).block_keys()
+    batch, done, yielded, total = {}, 0, 0, sum(map(size_of, keys))
+    for key in keys:
+        if (data := states.read_block(key)) is None:
+            raise ConfigError("the backup has changed, or can no longer be read; check it, and repeat the command")
+        batch[key], done = data, done + len(data)
+        if done - yielded >= _BATCH_BYTES or done == total:
+            yield batch
+            progress(done, total)
+            batch, yielded = {}, done
 
 
 # -- survivors -------------------------------------------------------------------------------------------------

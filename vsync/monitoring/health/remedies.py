@@ -371,7 +371,7 @@ def _waits_for_copies(found: Diagnosis, site: Site) -> list[Step]:
 
 @_remedy_of("states_outdated")
 def _states_outdated(found: Diagnosis, site: Site) -> list[Step]:
-    purpose = "after you have imported any exports with vsync states import"
+    purpose = "after you have imported any newer exports with vsync states import"
     return [site.at_daemon(site.node, "vsync states accept-loss", purpose)]
 
 

@@ -27,7 +27,7 @@ import threading
 import time
 import zlib
 from collections import ChainMap
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import chain
 from pathlib import Path
 from typing import Any, BinaryIO
@@ -115,13 +115,15 @@ class StoreFile:
                         self._give_up(error)
         return self.create(Copy(is_new=False))
 
-    def create(self, copy: Copy) -> Copy:
-        """Replace the file by this copy, and return that. Raises ``StateDirectoryError``."""
+    def create(self, copy: Copy, blocks: Iterable[Mapping[bytes, bytes]] = ()) -> Copy:
+        """Replace the file by this copy and its blocks, and return the copy. Raises ``StateDirectoryError``."""
         with self._translated():
             delete_database(self._file)
             self._path(".written").unlink(missing_ok=True)
             self._rows, self._blocks, self._number, self._sum = {}, set(), 0, 0
             with contextlib.closing(database.connect(self._file)) as db:
+                for batch in blocks:  # the file has no stamp until it has them all
+                    self._commit(db, WriteRows(self._stem.name, None, {}, False, batch))
                 self._commit(db, WriteRows(self._stem.name, copy.stamp, copy.rows, True), copy.is_new)
         return copy
 

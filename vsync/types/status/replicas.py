@@ -26,7 +26,7 @@ class ReplicaRow(TypedDict):
 LOSSES = {
     "disks_lost": "too many nodes have lost their disks",
     "overridden": "an operator has let a minority of the nodes continue",
-    "not_binding": "the cluster was restored from a backup, which has no states",
+    "not_binding": "the cluster was restored from a backup",
     "used": "an earlier release had a state of this name in snapshot files, and it has not been imported",
     "too_many_used": "an earlier release had more states in snapshot files than the nodes can remember",
 }

@@ -1,4 +1,4 @@
-"""The format of a backup, and the ring number that a restore derives from it."""
+"""The formats 1 and 2 of a backup, and the ring number that a restore derives from it."""
 
 import base64
 import io
@@ -9,9 +9,10 @@ from pathlib import Path
 
 import pytest
 
+from tests.vsync.backup.files import read_backup
 from tests.vsync.key_stores import FULL, PEM
 from vsync import cli
-from vsync.cluster.keystore.backup import Backup, FormerNode, read_backup
+from vsync.cluster.keystore.backup import Backup, FormerNode
 from vsync.cluster.setup.restore import first_ring
 from vsync.errors import ConfigError
 from vsync.helpers.clock import EPOCH_2024_S
@@ -40,7 +41,7 @@ def test_every_changed_letter_and_every_cut_is_noticed():
 
 @pytest.mark.parametrize(
     ("text", "cause"),
-    [("", "not a backup"), (TEXT * 2, "several backups"), (TEXT.replace("BACKUP 2", "BACKUP 3"), "format 3")],
+    [("", "not a backup"), (TEXT * 2, "several backups"), (TEXT.replace("BACKUP 2", "BACKUP 4"), "format 4")],
     ids=["empty", "appended", "later release"],
 )
 def test_a_refusal_names_its_cause(tmp_path, text, cause):
@@ -112,7 +113,7 @@ def test_a_dash_is_standard_input_unless_it_is_a_file(tmp_path, monkeypatch):
 
 def test_endless_standard_input_is_refused(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr("vsync.cluster.keystore.backup.MAX_MIB", 8)
+    monkeypatch.setattr("vsync.backup.file.MAX_MIB", 8)
     with open("/dev/zero") as zeros, pytest.raises(ConfigError, match="larger than the limit"):
         monkeypatch.setattr("sys.stdin", zeros)
         read_backup("-")

@@ -1,0 +1,250 @@
+"""``vsync backup`` at an embedded node, and the state directory that a restore writes from it."""
+
+import contextlib
+import json
+import os
+import shutil
+import tempfile
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+import vsync
+from tests.mutation import fails_with, reverted
+from tests.released.cluster import EIGHTH
+from tests.timers import timers
+from tests.vsync.backup.files import read_backup
+from tests.vsync.cli.nodes import CONFIG
+from tests.vsync.memory_nodes import WAIT
+from tests.vsync.replicas.programs import Log, listed, wait_for_checkpoint
+from tests.waiting import until
+from vsync.backup import node_copy, replacing
+from vsync.backup.file import no_progress, open_backup
+from vsync.backup.making import write_backup
+from vsync.backup.node_copy import NodeCopy, own_stores
+from vsync.cli import run
+from vsync.cluster.setup.restore import write_past
+from vsync.errors import ConfigError
+from vsync.helpers.clock import first_ring_seq
+from vsync.replicas import admin
+from vsync.runtime.storage.state_directory import StateDirectory
+from vsync.services import status
+from vsync.services.states import catalog, quotas
+from vsync.services.states.catalog import Catalog
+from vsync.transport.in_memory import MemoryHub
+from vsync.types.settings import Settings
+
+ALONE, HALF = CONFIG.peers[:1], (replace(CONFIG.peers[0], votes=1), CONFIG.peers[1])
+
+
+@pytest.fixture(autouse=True)
+def _folder(monkeypatch):
+    """Each write becomes a block."""
+    with tempfile.TemporaryDirectory(prefix="vsync-") as path:
+        monkeypatch.chdir(path)
+        monkeypatch.setenv("VSYNC_URL", f"{path}/socket")
+        monkeypatch.setattr(catalog, "TAIL_BYTES", 1)
+        monkeypatch.setattr(node_copy, "QUORUM_S", WAIT)
+        yield
+
+
+def started(peers=ALONE, **options):
+    config, here = replace(CONFIG, peers=peers, timing=timers(keep=0)), Path.cwd()
+    options = {"services": [], "socket": here / "socket", "state_dir": here / "state"} | options
+    return vsync.Node(config=config, transport=MemoryHub().transport(1), **options)
+
+
+def write(node, name, *writes, **options):
+    with Log(b"a").open(node, name, **options) as replica:
+        replica.sync(WAIT)
+        for data in writes:
+            replica.write(data, WAIT)
+            wait_for_checkpoint(replica)
+
+
+def accept_loss(node):
+    with vsync.connect(node) as client:
+        admin.ask(client, "accept_loss", {}, WAIT)
+
+
+def override(node):
+    until(lambda: node.status()["view"], "a view")
+    with vsync.connect(node) as client:
+        assert client.bootstrap(override=True)
+
+
+def restore(path):
+    shutil.rmtree("state")
+    managed = replace(read_backup(EIGHTH / "cluster.backup"), settings=Settings(timing=timers(keep=0)))
+    with open_backup(path) as saved, contextlib.closing(StateDirectory(Path("state"), "prod", 1)) as directory:
+        write_past(replace(managed, ring_seq=saved.ring), saved.stores, no_progress, directory)
+
+
+def text_of(node, name):
+    with (log := Log()).open(node, name) as replica:
+        replica.sync(WAIT)
+    return log.text
+
+
+def restored_text(path, name):
+    restore(path)
+    with started() as node:
+        accept_loss(node)
+        return text_of(node, name)
+
+
+def is_kept(path):
+    before = Path(path).read_bytes()
+    return run(["backup", path]) == 1 and Path(path).read_bytes() == before
+
+
+def test_a_restore_has_the_states_with_their_owners_and_they_are_lost(capsys, monkeypatch):
+    monkeypatch.setattr("vsync.cluster.setup.restore._BATCH_BYTES", 1)
+    with started() as node:
+        write(node, "log", b"b", permissions=0o640, version=0)
+        assert run(["backup", "saved"]) == 0
+        write(node, "log", b"c")
+        write(node, "other")
+        assert run(["states", "set", "log", "--owner", "12:34"]) == 0
+        capsys.readouterr()
+        assert run(["backup", "saved", "--json"]) == 0
+        before = listed(node, "log")
+    printed = json.loads(capsys.readouterr().out)
+    assert (printed["cluster"], printed["states"], printed["own_copy"]) == ("prod", ["log", "other"], "")
+    assert (Path("saved").stat().st_mode & 0o777, list(Path().glob(".*"))) == (0o600, [])
+    assert run(["restore", "saved", "--dir", "new", "--yes"]) == 1
+    assert "vsync recover --from" in capsys.readouterr().err
+    restore("saved")
+    with started() as node:
+        assert listed(node, "log") == before | {"lost": "not_binding"}
+        accept_loss(node)
+        assert [text_of(node, name) for name in ("log", "other")] == [b"abc", b"a"]
+        assert is_kept("saved")
+
+
+def test_a_backup_replaces_only_a_backup_of_its_own_cluster():
+    Path("notes").write_text("mine")
+    Path("empty").touch()
+    shutil.copy(EIGHTH / "cluster.backup", "foreign")
+    os.mkfifo("pipe")
+    with started() as node:
+        write(node, "log")
+        assert [is_kept("notes"), is_kept("foreign")] == [True, True]
+        assert [run(["backup", path]) for path in ("pipe", "state", "missing/file", "empty")] == [1, 1, 1, 0]
+        assert Path("pipe").is_fifo()
+    shutil.rmtree("state")
+    with open_backup("empty") as saved:
+        until(lambda: first_ring_seq() > saved.ring, "a later second, which gives a new cluster another id")
+    with started():
+        assert is_kept("empty")
+
+
+@pytest.mark.long
+@fails_with(
+    reverted(replacing._why_precious, "node.last_loss > earlier.ring", "False"),
+    reverted(replacing._why_precious, "earlier.own_copy or ", ""),
+    reverted(NodeCopy.store, "self._loss(name, saved)", "''"),
+)
+def test_no_file_is_replaced_during_a_loss_or_after_it():
+    with started(HALF) as node:
+        override(node)
+        accept_loss(node)
+        assert run(["backup", "before"]) == 0
+    with started(HALF) as node:
+        override(node)
+        assert is_kept("before")
+        assert run(["backup", "during"]) == 0
+        accept_loss(node)
+        assert [is_kept("before"), is_kept("during")] == [True, True]
+        assert [run(["backup", "after"]) for _ in range(2)] == [0, 0]
+
+
+@pytest.mark.long
+@fails_with(reverted(replacing.Target.check, "if node.own_copy:", "if False:"))
+def test_without_a_quorum_the_own_copy_is_saved_to_a_new_file(monkeypatch):
+    with started(HALF) as node:
+        override(node)
+        accept_loss(node)
+        write(node, "log", b"b")
+        assert run(["backup", "earlier"]) == 0
+    monkeypatch.setattr(node_copy, "QUORUM_S", 0)
+    with started(HALF) as node, vsync.connect(node) as client:
+        assert is_kept("earlier")
+        assert run(["backup", "own"]) == 0
+        store = own_stores(client)["states"]
+        assert b"a" in map(store.read_block, Catalog(store.rows).block_keys())
+    with open_backup("earlier") as earlier, open_backup("own") as own:
+        assert (own.cluster, bool(own.own_copy), earlier.own_copy) == (earlier.cluster, True, "")
+    assert restored_text("own", "log") == b"ab"
+
+
+def test_a_state_is_saved_again_if_checkpoints_remove_its_blocks(monkeypatch):
+    def overtake(done, total):
+        if not overtaken:
+            overtaken.append(done)
+            monkeypatch.setattr(quotas, "LEAST_LOG", 1)
+            write(node, "log", b"c" * 10, b"d" * 100, b"e" * 1000)
+
+    overtaken = []
+    with started() as node, vsync.connect(node) as client:
+        write(node, "log", b"b")
+        assert write_backup(client, "saved", progress=overtake).missing == []
+    assert restored_text("saved", "log") == b"ab" + b"c" * 10 + b"d" * 100 + b"e" * 1000
+
+
+def lose(monkeypatch, *lost):
+    real = NodeCopy._block
+    monkeypatch.setattr(NodeCopy, "_block", lambda node, key: None if (data := real(node, key)) in lost else data)
+
+
+def test_the_older_checkpoint_stands_in_for_an_unreadable_one(monkeypatch):
+    monkeypatch.setattr(quotas, "LEAST_LOG", 1)
+    with started() as node:
+        write(node, "log", b"b" * 10)
+        assert listed(node, "log")["checkpoints"] == 2
+        lose(monkeypatch, b"a" + b"b" * 10)
+        assert run(["backup", "saved"]) == 0
+    assert restored_text("saved", "log") == b"a" + b"b" * 10
+
+
+@fails_with(reverted(replacing.Target.check, "if missing:", "if False:"))
+def test_an_unreadable_state_fails_the_command_and_is_recorded(monkeypatch):
+    with started() as node:
+        write(node, "bad")
+        with Log(b"good").open(node, "good") as replica:
+            replica.sync(WAIT)
+        assert run(["backup", "earlier"]) == 0
+        lose(monkeypatch, b"a")
+        assert is_kept("earlier")
+        assert run(["backup", "rest"]) == 1
+    with open_backup("rest") as saved:
+        assert list(Catalog(saved.stores["states"].rows).states) == ["good"]
+        assert "'bad'" in saved.stores["states"].gaps
+
+
+def test_a_partial_backup_says_so_and_needs_a_new_path():
+    with started(services=None) as node, vsync.connect(node) as client:
+        for name in ("one", "two"):
+            write(node, name)
+        assert write_backup(client, "part", states=["two", "absent"], with_facts=False).states == ["two"]
+        assert write_backup(client, "facts", states=[]).own_copy == ""
+        with pytest.raises(ConfigError, match="exists"):
+            write_backup(client, "part")
+        assert is_kept("part")
+    with open_backup("part") as part, open_backup("facts") as facts:
+        assert (list(part.stores), sorted(facts.stores)) == (["states"], ["facts", "states"])
+        assert list(Catalog(part.stores["states"].rows).states) == ["two"]
+        assert "partial" in part.stores["states"].gaps
+
+
+def test_a_daemon_of_0_7_0_supplies_only_the_facts_and_they_replace_no_states(monkeypatch, capsys):
+    with started(services=None):
+        assert run(["backup", "whole"]) == 0
+        monkeypatch.setattr(status, "VERBS", tuple(set(status.VERBS) - {"snapshot", "block"}))
+        assert is_kept("whole")
+        assert [run(["backup", "facts"]) for _ in range(2)] == [0, 0]
+    assert "no replicated states" in capsys.readouterr().err
+    with open_backup("whole") as whole, open_backup("facts") as facts:
+        assert (list(facts.stores), facts.cluster) == (["facts"], whole.cluster)
+        assert facts.stores["facts"].rows == whole.stores["facts"].rows
