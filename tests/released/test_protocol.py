@@ -86,6 +86,7 @@ OTHERS = {
     "vsync.services.states.messages:TAG": (0, TOKEN_KEY),
     "vsync.types.settings:FILE_KEEP": (0x303, TOKEN_KEY),
     "vsync.types.settings:FILE_SETTINGS": (0x103, TOKEN_KEY),
+    "vsync.store.lineage:LINEAGE_ASIDE": (0x200, TOKEN_KEY),
     "vsync.store.blocks:KEY_BYTES": (32, CATALOG),
     "vsync.types.views:INDEX_BITS": (16, "every member computes the position of a message with it"),
     "vsync.types.views:MAX_MESSAGE": (1 << 20, "every member must take the largest message of the others"),

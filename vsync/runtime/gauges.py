@@ -20,6 +20,7 @@ from vsync.cluster.keystore.folder import Folder
 from vsync.config.file import load
 from vsync.errors import VsyncError
 from vsync.ipc.room import KEPT_DESCRIPTORS, OWN_DESCRIPTORS
+from vsync.runtime.storage.set_aside import SetAside, set_aside_files
 from vsync.types.views import ClusterConfig
 
 LOOK_S = 1.0
@@ -52,6 +53,7 @@ class Gauges:
         self.pages: Path | None = None  #: the directory of the lease pages, if the node serves clients
         self.runtime_full = False  #: the file system of that directory
         self.unwritable = False  #: no new file can be created in the state directory
+        self.set_aside: list[SetAside] = []  #: the files of stores in that directory that are out of use
         self.descriptors: dict[str, Any] = {}
         self._state_dir, self._file, self._node, self._changed = state_dir, file, node, changed
         self._read = edition(file)
@@ -89,6 +91,8 @@ class Gauges:
         runtime = free_space(self.pages) if self.pages is not None else None
         self.runtime_full = runtime is not None and runtime.lacks(SPARE_PAGES * mmap.PAGESIZE)
         self.unwritable = self._state_dir is not None and _is_unwritable(Path(self._state_dir))
+        with contextlib.suppress(OSError):  # the disk has its own finding
+            self.set_aside = [] if self._state_dir is None else set_aside_files(Path(self._state_dir))
 
 
 def edition(file: str | Path) -> tuple[int, ...] | None:

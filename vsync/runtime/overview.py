@@ -108,6 +108,8 @@ class Overview:
                 {"node": node, "symptom": symptom, "failures": failures, "probation_us": max(0, probation - age)}
                 for node, symptom, failures, probation in facts["sick_nodes"]
             ]
+        if files := facts.get("set_aside"):
+            said["set_aside"] = [{"file": name, "bytes": size, "stays": stays} for name, size, stays in files]
         if facts.get("drains"):
             said["drains"] = True
         if facts.get("no_inodes"):

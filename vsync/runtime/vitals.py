@@ -38,6 +38,7 @@ from vsync.types.status.node import STALLED_US, Disk
 from vsync.types.views import ClusterConfig
 
 LAST_WORDS = 300  #: characters
+TOLD_FILES = 20  #: of those that were set aside, because a notice must stay small
 RUNNING = "running"  #: an empty file in the state directory, from the start to the goodbye
 
 
@@ -179,6 +180,7 @@ class Vitals:
             **({"unwritable": True} if self._gauges.unwritable else {}),
             **({"runtime_full": True} if self._gauges.runtime_full else {}),
             **self._memory_facts(),
+            **self._set_aside_facts(),
             "descriptors": self._gauges.descriptors,
             "file": self._file.encode() if self._file else b"",
             "ended": self._ended,
@@ -194,6 +196,10 @@ class Vitals:
         rows = probation.sick_nodes(self._core.engine)
         told = [(row["node"], row["symptom"], row["failures"], row["probation_us"]) for row in rows]
         return {"sick_nodes": told} if told else {}
+
+    def _set_aside_facts(self) -> Facts:
+        files = [(each.path.name, each.size, each.stays) for each in self._gauges.set_aside[:TOLD_FILES]]
+        return {"set_aside": files} if files else {}
 
     def _memory_facts(self) -> Facts:
         memory = self._own_memory

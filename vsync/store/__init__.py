@@ -18,6 +18,6 @@ on disk under a stamp of the present view. The rows of every later view contain 
 6. Votes change only after a quorum has stored a stamp of the present view. A quorum shares a node only with the
    quorums of the previous node list, so no confirmed change may be left behind in an earlier one.
 
-``copies`` has rule 4, and ``store`` the others. The service decides which replies wait. ``blocks`` has data
-that is too large to stay in memory.
+``copies`` has rule 4, ``lineage`` its exception after a loss, and ``store`` the other rules.
+The service decides which replies wait. ``blocks`` has data that is too large to stay in memory.
 """

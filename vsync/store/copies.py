@@ -15,6 +15,7 @@ from vsync.helpers.shapes import COUNT, PAIR, either, unpacked
 from vsync.quorum.counted_node_list import node_list_of
 from vsync.quorum.policy import MemberFlags, PolicyFlags, eligible, is_founder, known_cluster_id, newest_primary
 from vsync.types.views import NO_RING, RingId, View
+from vsync.wire.versions import RELEASE_ASIDE, TRUSTS_ONE_OF_TWO
 
 #: Why the rows may lack confirmed changes.
 DISKS_LOST, OVERRIDDEN, NOT_BINDING = "disks_lost", "overridden", "not_binding"
@@ -136,7 +137,8 @@ def choose(view: View, key: int, excuses_diskless: bool = True) -> Choice:
     copies += [
         node for node in voters if node not in copies and NO_RING < (said[node].blank_since or NO_RING) <= best.view
     ]
-    if not voters or _have_all_changes(view, copies, best) or _is_running_half(view, copies, best):
+    is_half_enough = _is_running_half(view, copies, best) or _is_survivor_of_two(view, stamps)
+    if not voters or _have_all_changes(view, copies, best) or is_half_enough:
         return Choice(source, doubt="" if best.is_binding else NOT_BINDING)
     if _are_all_voters(view, view.entries):
         # After a failed attempt to found the cluster, nobody knows of a view or of a copy, as at its first start.
@@ -201,6 +203,29 @@ def _is_running_half(view: View, copies: Collection[int], best: Stamp) -> bool:
         and any(entry.policy & PolicyFlags.MANUAL and not entry.flags & MemberFlags.WAITING for entry in entries)
         and 2 * sum(voters.get(node, 0) for node in copies) >= sum(voters.values()) > 0
     )
+
+
+def _is_survivor_of_two(view: View, stamps: Mapping[int, Stamp]) -> bool:
+    """True if one of two voters has a copy of the newest view, and the other could confirm nothing without it.
+
+    The survivor must have been running since. While it was off, an operator may have let the other one continue.
+    """
+    entries = view.entries.values()
+    votes = {node: entry.votes for node, entry in view.entries.items() if entry.votes}
+    if len(votes) != 2 or not _are_all_voters(view, votes):
+        return False
+    if any(entry.announcements.get(RELEASE_ASIDE, b"") < TRUSTS_ONE_OF_TWO for entry in entries):
+        return False
+    if any(entry.also or entry.policy & PolicyFlags.MANUAL for entry in entries):
+        return False  # other votes may count
+    for entry in eligible(entries):
+        node, stamp = entry.member.node, stamps.get(entry.member.node, EMPTY)
+        had_these_votes = [{n: v for n, v in base if v} for _, base in entry.voter_sets] == [votes]
+        is_needed = node in votes and not _is_majority(view, votes.keys() - {node}, votes)
+        is_running = not entry.flags & MemberFlags.WAITING
+        if had_these_votes and is_needed and is_running and stamp.view == newest_primary(entries):
+            return True
+    return False
 
 
 def _are_all_voters(view: View, nodes: Collection[int]) -> bool:

@@ -44,7 +44,7 @@ _OPTIONAL = {
     KEY_LIST: str, "start_fails": bool, "not_applied": [(str, str)], "drains": bool,
     "no_inodes": bool, "runtime_full": bool, "unwritable": bool, "memory": (range(101), _NUMBER),
     "loss": [(_NODE, _NODE, range(1001))], "small_only": [(_NODE, _NODE, bool)], "dropped": [(_NODE, _NUMBER, str)],
-    "sick_nodes": [(_NODE, str, _NUMBER, _NUMBER)],
+    "sick_nodes": [(_NODE, str, _NUMBER, _NUMBER)], "set_aside": [(str, _NUMBER, bool)],
 }  # fmt: skip
 
 

@@ -279,3 +279,13 @@ def test_the_remedies_for_too_few_copies_of_the_states_lead_to_a_state_that_work
     with vsync.ReplicatedDict(nodes[2], "d") as shared:
         assert shared["key"] == 1
     assert "states_outdated" not in nodes.findings(2)
+
+
+@pytest.mark.parametrize("stays", [False, True])
+def test_a_file_that_stays_on_any_node_is_reported(stays):
+    status = cluster()
+    row = status["facts"][1]
+    row["set_aside"] = [{"file": "states.db.unusable", "bytes": 4096, "stays": stays}]
+    assert [(each.code, f"of {row['name']} " in each.cause) for each in findings(status)] == [
+        ("copy_set_aside", True)
+    ] * stays

@@ -1,6 +1,7 @@
 """A node deletes a corrupt file when the others have replaced it, and never after a loss."""
 
-from contextlib import ExitStack
+import shutil
+from contextlib import ExitStack, closing
 
 import pytest
 
@@ -9,7 +10,9 @@ import vsync
 from tests.timers import timers
 from tests.vsync.memory_nodes import WAIT
 from tests.waiting import until
+from vsync.monitoring.health import findings
 from vsync.runtime.loop import unusable_files
+from vsync.runtime.storage.salvage import salvage
 from vsync.transport.in_memory import MemoryHub
 from vsync.types.node_list import Peer
 from vsync.types.views import ClusterConfig
@@ -62,3 +65,42 @@ def test_the_file_stays_after_a_loss_that_has_been_accepted(start, tmp_path, sto
                 shared.resume(timeout=WAIT)
         store_something(node)
     assert (deleted, (tmp_path / f"1/{store}.db.unusable").exists()) == ([], True)
+
+
+def has_copies(node):
+    return all(store["has_copy"] and not store["writing_us"] for store in node.status()["stores"].values())
+
+
+@pytest.mark.long
+def test_a_node_that_returns_after_a_recovery_keeps_both_files_and_reports_them(start, tmp_path):
+    nodes = [start(number, 3) for number in (1, 2, 3)]
+    store_something(nodes[0])
+    until(lambda: has_copies(nodes[0]), "the copies")
+    nodes[0].stop()
+    store_something(nodes[1])
+    for node in nodes[1:]:
+        node.stop()
+    before = {}
+    for store in ("facts", "states"):
+        with closing(salvage(tmp_path / f"2/{store}.db")) as found:
+            before[store] = found.saved.rows
+    with vsync.connect(survivor := start(1, 3)) as client, vsync.ReplicatedDict(survivor, "d") as shared:
+        client.channel.call("node", "bootstrap", {"override": True}, WAIT)
+        shared.resume(timeout=WAIT)
+        node = start(2, 3)
+        until(lambda: len(list(tmp_path.glob("2/*.diverged"))) == 2, "both files")
+    for store, rows in before.items():
+        with closing(salvage(tmp_path / f"2/{store}.db.diverged")) as found:
+            assert (found.node, found.saved.rows, found.saved.gaps) == (2, rows, "")
+    assert not list(tmp_path.glob("1/*.diverged*"))
+    until(lambda: "copy_set_aside" in [each.code for each in findings(node.status())])
+
+
+@pytest.mark.long
+def test_replacing_one_of_two_disks_loses_neither_facts_nor_states(start, tmp_path):
+    survivor, replaced = start(1, 2), start(2, 2)
+    store_something(survivor)
+    replaced.stop()
+    shutil.rmtree(tmp_path / "2")
+    with vsync.ReplicatedDict(node := start(2, 2), "d") as shared, dlm.Client(node) as locks:
+        assert (shared.copy(timeout=WAIT), locks.counter("c").add(timeout=WAIT)) == ({"key": 1}, 2)

@@ -16,7 +16,9 @@ from tests.mutation import fails_with, named, reverted
 from vsync.core.core import Core
 from vsync.replicas import origin
 from vsync.services.states import service
+from vsync.services.states.catalog import Catalog
 from vsync.services.states.log import Log
+from vsync.store import copies, lineage
 from vsync.types.views import QuorumConfig
 
 #: Each write becomes a block, and only the disk has it.
@@ -344,3 +346,120 @@ def test_a_majority_that_has_missed_an_override_does_not_replace_a_damaged_copy(
     view = b.view
     assert outcome(operator, b, "read", 2) == ""
     assert b.view is view
+
+
+def recover_without_the_last_write(operator, resumes=True):
+    """The first node continues alone. Only the other two have the last confirmed write."""
+    a, b, _ = operator.cluster.nodes.values()
+    operator.spoil([a], HUNG)
+    assert outcome(operator, b, "write") == "ok"
+    cut_power(operator, [])
+    operator.continue_with([a])
+    assert outcome(operator, a, "read") == "StateLost"
+    if resumes:
+        assert [outcome(operator, a, verb) for verb in ("resume", "write")] == ["ok", "ok"]
+
+
+def return_one_by_one(operator, hosts):
+    for host in hosts:
+        host.start()
+        assert operator.world.wait(10, lambda host=host: host.core.stores["states"].is_complete)
+
+
+@fails_with(named(MUTANTS, "states: a returning node overwrites writes that a recovery has not seen"))
+def test_nodes_that_return_after_a_recovery_keep_their_copies(begin):
+    operator, a, b, c = begin()
+    recover_without_the_last_write(operator)
+    before = [[host.copies["states"].stamp] for host in (b, c)]
+    return_one_by_one(operator, [b, c])
+    assert [[file.copy.stamp for file in host.set_aside] for host in (a, b, c)] == [[], *before]
+
+
+@fails_with(reverted(Log._take_rows, "continuing_lineage(view) is None", "False"))
+def test_a_node_keeps_its_copy_if_a_node_of_the_last_release_has_recovered(begin):
+    operator, a, b, _ = begin()
+    a.former = True
+    recover_without_the_last_write(operator)
+    return_one_by_one(operator, [b])
+    assert len(b.set_aside) == 1
+
+
+@fails_with(named(MUTANTS, "states: a file that was set aside is deleted after a loss"))
+def test_corrupt_files_with_the_last_copy_of_a_write_stay(begin):
+    operator, _, b, c = begin()
+    recover_without_the_last_write(operator)
+    for host in (b, c):
+        host.corrupt_file("states")
+    operator.start([b, c])
+    assert operator.world.wait(10, operator.world.have_disks_all_rows)
+    assert len(b.set_aside) == len(c.set_aside) == 1
+
+
+def overtake(operator):
+    """The majority runs again while the first node is off, in a view with a higher number. Then all meet."""
+    a, b, c = operator.cluster.nodes.values()
+    operator.spoil([b], HUNG)
+    b.start()  # it learns the number of the ring, and stores nothing
+    assert operator.world.wait(10, lambda: b.view and a.id in b.view.nodes)
+    cut_power(operator, [b, c])
+    assert operator.world.wait(10, lambda: b.core.stores["states"].confirmed)
+    assert b.copies["states"].stamp > a.copies["states"].stamp
+    a.start()
+
+
+@fails_with(reverted(lineage.recovered_stamp, "if recovered <= ", "if 0 <= "))
+def test_a_recovery_continues_although_the_previous_majority_has_a_higher_stamp(begin):
+    operator, a, b, c = begin()
+    recover_without_the_last_write(operator)
+    overtake(operator)
+    assert operator.world.wait(10, lambda: a.core.stores["states"].confirmed)
+    assert outcome(operator, b, "read") == "ok"  # the ledger demands the write after the recovery
+    assert operator.world.wait(2, operator.world.have_disks_all_rows)
+    assert [len(host.set_aside) for host in (a, b, c)] == [0, 1, 1]
+
+
+@fails_with(reverted(Catalog.is_recovered, "return self.doubt", "return True or self.doubt"))
+def test_a_doubt_that_nobody_has_decided_does_not_replace_confirmed_writes(begin):
+    operator, a, b, c = begin()
+    recover_without_the_last_write(operator, resumes=False)
+    overtake(operator)
+    assert operator.world.wait(10, lambda: a.core.stores["states"].is_complete)
+    assert outcome(operator, a, "read") == "ok"
+    assert [len(host.set_aside) for host in (a, b, c)] == [1, 0, 0]
+
+
+def replace_one_of_two_disks(begin, restarts=False, **options):
+    """The third node has no vote, and no copy. Return the outcome of a read."""
+    operator, a, b, c = begin(votes=(1, 1, 0), **options)
+    assert outcome(operator, a, "write") == "ok"
+    operator.kill([a, b] if restarts else [b])
+    operator.world.wait(2)
+    b.lose_disk()
+    c.crash()
+    c.lose_copies()
+    operator.guarantee.copy_lost()
+    operator.start([a, b, c])
+    return outcome(operator, b, "read")
+
+
+@fails_with(reverted(copies.choose, " or _is_survivor_of_two(view, stamps)", ""))
+def test_replacing_the_disk_of_one_of_two_voters_is_no_loss(begin):
+    assert replace_one_of_two_disks(begin) == "ok"
+
+
+@fails_with(reverted(copies._is_survivor_of_two, " and is_running", ""))
+def test_a_survivor_that_was_off_may_have_missed_an_override(begin):
+    assert replace_one_of_two_disks(begin, restarts=True) == "StateLost"
+
+
+@fails_with(reverted(copies._is_survivor_of_two, "< TRUSTS_ONE_OF_TWO", "< b''"))
+def test_one_of_two_copies_is_not_enough_beside_the_last_release(begin):
+    assert replace_one_of_two_disks(begin, is_former=True) == "StateLost"
+
+
+def test_one_decaying_disk_loses_nothing_and_its_files_are_given_up(begin):
+    operator, a, _, _ = begin()
+    operator.kill([a])
+    a.corrupt_file("states")
+    operator.decay()
+    assert operator.world.met["file given up"]

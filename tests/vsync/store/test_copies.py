@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from tests.mutation import fails_with, reverted
 from tests.vsync.store_views import DISKLESS, FORMER, KEY, LAST, LOST, NEW, copy, view_of
 from vsync.quorum.policy import MemberFlags, PolicyFlags, cluster_id_of
+from vsync.store import copies
 from vsync.store.copies import (
     DISKS_LOST,
     EMPTY,
@@ -18,6 +20,7 @@ from vsync.store.copies import (
     without_disks,
 )
 from vsync.types.views import NO_RING, QuorumResult
+from vsync.wire.versions import RELEASE, RELEASE_ASIDE
 
 UPGRADED = Announcement(EMPTY, False, True)
 STANDING = PolicyFlags.LAST_MAN_STANDING
@@ -117,3 +120,22 @@ def test_a_quorum_of_reports_is_counted_like_the_views():
     assert is_quorum(view_of(NEW, votes=five), [1])  # after an override
     even = view_of(NEW, NEW, NEW, NEW, votes=(1,) * 4, policy=PolicyFlags.AUTO_TIE_BREAKER)
     assert [is_quorum(even, nodes) for nodes in ([1, 4], [2, 3])] == [True, False]
+
+
+@fails_with(
+    reverted(copies._is_survivor_of_two, " and is_needed", ""),
+    reverted(copies._is_survivor_of_two, "had_these_votes and ", ""),
+    reverted(copies._is_survivor_of_two, " and stamp.view == newest_primary(entries)", ""),
+)
+def test_one_of_two_voters_is_enough_if_it_has_the_newest_view_and_is_in_every_quorum():
+    def doubt(*said, **more):
+        view = view_of(*said, votes=(1, 1), **more)
+        for entry in view.entries.values():
+            entry.announcements[RELEASE_ASIDE] = RELEASE
+        return choose(view, KEY).doubt
+
+    ties = PolicyFlags.AUTO_TIE_BREAKER
+    assert doubt(copy(), LOST) == doubt(LOST, copy()) == doubt(copy(), LOST, policy=ties) == ""
+    assert doubt(LOST, copy(), policy=ties) == DISKS_LOST
+    assert doubt(copy(7), LOST) == DISKS_LOST
+    assert doubt(copy(), LOST, voter_sets=((LAST, ((1, 1), (2, 2))),)) == DISKS_LOST

@@ -49,6 +49,10 @@ _BY_HAND = {
         "again those that are damaged (vsync states import --replace)",
     ),
     "copy_not_written": ("repair_disk", "free space on that disk, or repair it (dmesg on {nodes})"),
+    "copy_set_aside": (
+        "look",
+        "look at them with vsync recover on {nodes}; then delete them, each with its -wal file if it has one",
+    ),
     "corosync_timers": ("look", "raise the timers as shown, or lower those of corosync"),
     "corosync_unusable": ("look", "read the corosync log, or restart corosync"),
     "descriptors_short": (

@@ -2,17 +2,36 @@
 
 ::
 
-    NAME.db.unusable, NAME.db.unusable2, ...    the databases, each with its ``-wal`` if it had one
+    NAME.db.unusable, NAME.db.unusable2, ...    corrupt or untrusted, each with its ``-wal`` if it had one
+    NAME.db.diverged, NAME.db.diverged2, ...    intact, and of another lineage (``vsync.store.lineage``)
+
+Only ``vsync.runtime.loop.unusable_files`` deletes any, and only of the first kind. ``salvage`` reads them.
 """
 
 from __future__ import annotations
 
 import contextlib
+import os
 import re
+import time
+from collections.abc import Iterator
 from itertools import count
 from pathlib import Path
+from typing import NamedTuple
 
-from vsync.helpers.files import exists
+from vsync.helpers.files import exists, sync_directory
+
+UNUSABLE, DIVERGED = "unusable", "diverged"
+FETCH_S = 60.0  #: Within this time, a node has usually fetched a copy, and deleted its unusable file.
+_NAME = re.compile(rf"(facts|states)\.db\.({UNUSABLE}|{DIVERGED})[0-9]*")
+
+
+class SetAside(NamedTuple):
+    """A database that has been set aside."""
+
+    path: Path
+    size: int  #: in bytes, with its log
+    stays: bool  #: The node will probably not delete it.
 
 
 def log_of(database: Path) -> Path:
@@ -25,11 +44,17 @@ def set_aside(database: Path) -> Path:
 
     The log goes first. A repetition after a crash then chooses the same name, and so reunites the two.
     """
-    paths = (database.with_name(f"{database.name}.unusable{number if number > 1 else ''}") for number in count(1))
-    target = next(path for path in paths if not exists(path))
+    target = next(path for path in _names(database, UNUSABLE) if not exists(path))
     with contextlib.suppress(FileNotFoundError):
         log_of(database).replace(log_of(target))
     return database.replace(target)
+
+
+def keep_diverged(copy: Path, database: Path) -> Path:
+    """Durably rename a copy of this database, which has no log, and return the new path. Raises ``OSError``."""
+    target = copy.replace(next(path for path in _names(database, DIVERGED) if not exists(path)))
+    sync_directory(target.parent)
+    return target
 
 
 def delete_database(database: Path) -> None:
@@ -38,7 +63,17 @@ def delete_database(database: Path) -> None:
     database.unlink(missing_ok=True)
 
 
-def set_aside_names(directory: Path, store: str) -> list[str]:
-    """Return the names of the files that have been set aside, including the logs."""
-    names = sorted(path.name for path in directory.glob(f"{store}.db.unusable*"))
-    return [name for name in names if re.fullmatch(rf"{store}\.db\.unusable[0-9]*(-wal)?", name)]
+def set_aside_files(directory: Path) -> list[SetAside]:
+    """Return the databases in this directory that have been set aside, by name. Raises ``OSError``."""
+    found = []
+    for name in sorted(filter(_NAME.fullmatch, os.listdir(directory))):
+        with contextlib.suppress(FileNotFoundError):  # somebody has just deleted it
+            path = directory / name
+            status, log = path.stat(), log_of(path)
+            size = status.st_size + (log.stat().st_size if exists(log) else 0)
+            found.append(SetAside(path, size, DIVERGED in name or time.time() - status.st_ctime > FETCH_S))
+    return found
+
+
+def _names(database: Path, kind: str) -> Iterator[Path]:
+    return (database.with_name(f"{database.name}.{kind}{number if number > 1 else ''}") for number in count(1))

@@ -2,7 +2,7 @@
 
 ::
 
-    NAME.db, NAME.db-wal    the tables ``rows`` and ``blocks``; the row with the empty key is the head
+    NAME.db, NAME.db-wal    the rows, the head and the blocks (``database``)
     NAME.written            how many transactions there were at least; not synced
     NAME.db.new             while the file is being rewritten
 
@@ -25,36 +25,29 @@ import queue
 import sqlite3
 import threading
 import time
-import zlib
 from collections import ChainMap
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import chain
 from pathlib import Path
 from typing import Any, BinaryIO
 
-import msgpack
-
 from vsync.errors import StateDirectoryError
 from vsync.helpers.files import exists, sync_directory
 from vsync.helpers.logs import get_logger
-from vsync.helpers.shapes import COUNT, unpacked
 from vsync.runtime.storage import database
-from vsync.runtime.storage.database import FAILURES, Unusable
+from vsync.runtime.storage.database import FAILURES, FORMAT, HEAD, Head, Unusable, checksum
 from vsync.runtime.storage.reserve import Reserve, release_after
-from vsync.runtime.storage.set_aside import delete_database, log_of, set_aside
+from vsync.runtime.storage.set_aside import delete_database, keep_diverged, log_of, set_aside
 from vsync.runtime.storage.verifier import Verifier
 from vsync.store.blocks import KEY_BYTES, PLENTY, RESERVE_BYTES, ReadBlock
-from vsync.store.copies import STAMP_SHAPE, Copy, Stamp
+from vsync.store.copies import Copy
 from vsync.store.store import WriteRows
 
-FORMAT = 1
 RETRY_S = 0.5  #: after a write has failed
 IDLE_S = 2.0  #: between measurements of the free space while nothing is written
 CHECK_S = 2.0  #: between checks of the file, also while the node writes
 CLOSE_S = 2.0  #: how long a stop waits for a disk that hangs
 
-_HEAD = b""
-_HEAD_SHAPE = (int, str, int, COUNT, STAMP_SHAPE, bool, COUNT)
 _UNUSED = """
 SELECT freelist_count * page_size, page_count * page_size
 FROM pragma_freelist_count, pragma_page_size, pragma_page_count
@@ -98,6 +91,7 @@ class StoreFile:
         self._verifier, self._check_at = Verifier(), time.monotonic() + CHECK_S
         self._problem = ""  # the last one that was logged
         self._suspect: _Work | None = None  # its last attempt has failed
+        self._kept_for: WriteRows | None = None  # so that its repetition makes no second file
         self._log_may_have_gap = True  # a sync may have failed before this start
         self._is_name_unsynced = False  # a power cut could bring the previous file back
 
@@ -122,6 +116,7 @@ class StoreFile:
             self._path(".written").unlink(missing_ok=True)
             self._rows, self._blocks, self._number, self._sum = {}, set(), 0, 0
             with contextlib.closing(database.connect(self._file)) as db:
+                database.add_checksums(db)
                 for batch in blocks:  # the file has no stamp until it has them all
                     self._commit(db, WriteRows(self._stem.name, None, {}, False, batch))
                 self._commit(db, WriteRows(self._stem.name, copy.stamp, copy.rows, True), copy.is_new)
@@ -168,25 +163,36 @@ class StoreFile:
 
     def _read(self) -> Copy:
         with contextlib.closing(self._connect()) as db:
-            rows = dict(db.execute("SELECT key, value FROM rows"))
+            found = db.execute(database.rows_query(db)).fetchall()
             blocks = tuple(key for (key,) in db.execute(_BLOCK_KEYS))
-        try:
-            head = rows.pop(_HEAD, b"")
-            version, cluster, node, number, stamp, is_new, total = unpacked(head[4:], _HEAD_SHAPE)
-            is_intact = head == _sealed(head[4:]) and total == sum(map(_checksum, rows, rows.values()))
-        except (ValueError, TypeError) as error:
-            raise Unusable("its content is corrupt") from error
-        if not is_intact:
+            rows = {key: value for key, value, _ in found}
+            try:
+                sums = {key: checksum(key, value) for key, value in rows.items()}
+            except TypeError as error:
+                raise Unusable("its content is corrupt") from error
+            head = self._verified_head(rows.pop(HEAD, b""), sum(sums.values()) - sums.get(HEAD, 0))
+            database.add_checksums(db)
+            with contextlib.suppress(*FAILURES):  # a full disk must not prevent the start; the next one tries again
+                unchecked = {key: value for key, value, stored in found if stored != sums[key]}
+                for statement in database.row_statements(unchecked):
+                    db.execute(*statement)
+        self._rows, self._head, self._blocks = dict(rows), head.encode(), set(blocks)
+        self._number, self._sum = head.number, head.total
+        return Copy(head.stamp, rows, head.is_new, blocks)
+
+    def _verified_head(self, row: bytes, total: int) -> Head:
+        if (head := Head.decode(row)) is None:
+            raise Unusable("its content is corrupt")
+        if head.total != total:
             raise Unusable("its checksum is wrong")
-        if version != FORMAT:
+        if head.version != FORMAT:
             raise StateDirectoryError(f"file {self._file} is of a later release: run that release")
-        if (cluster, node) != self._owner:
-            raise _Foreign(f"it belongs to node {node} of cluster {cluster!r}")
+        if (head.cluster, head.node) != self._owner:
+            raise _Foreign(f"it belongs to node {head.node} of cluster {head.cluster!r}")
         with contextlib.suppress(FileNotFoundError):
-            if number < int.from_bytes(self._path(".written").read_bytes()):
+            if head.number < int.from_bytes(self._path(".written").read_bytes()):
                 raise Unusable("it is older than the last write")
-        self._rows, self._head, self._blocks, self._number, self._sum = dict(rows), head, set(blocks), number, total
-        return Copy(Stamp.of(stamp), rows, is_new, blocks)
+        return head
 
     def _give_up(self, error: Exception) -> None:
         remedy = "this node fetches the content from the others"
@@ -225,7 +231,7 @@ class StoreFile:
     def _carry_out(self, db: sqlite3.Connection, written: BinaryIO, work: _Work) -> None:
         job, done = work
         if job is None:
-            rows = ChainMap({_HEAD: self._head}, self._rows)
+            rows = ChainMap({HEAD: self._head}, self._rows)
             for key, data in self._verifier.step(db, rows, self._blocks, time.monotonic()).items():
                 if data is None:
                     _log.error("read_failed", path=str(self._file), error="a block is corrupt or unreadable")
@@ -240,6 +246,9 @@ class StoreFile:
             if self._is_name_unsynced:
                 sync_directory(self._file.parent)
                 self._is_name_unsynced = False
+            if job.keeps_previous and job is not self._kept_for:
+                self._keep(db)
+                self._kept_for = job
             self._write(db, written, job)
             self._problem = ""
             done("")
@@ -323,12 +332,13 @@ class StoreFile:
         delete_database(path)
         try:
             with contextlib.closing(database.connect(path)) as new:
+                database.add_checksums(new)
                 for key in sorted(self._blocks):
                     if db is None or (data := database.intact_block(db, key)) is None:
                         lost.append(key)
                     else:
                         new.execute("INSERT INTO blocks VALUES (?, ?)", (key, data))
-                for statement in database.statements("rows", {**self._rows, _HEAD: self._head}):
+                for statement in database.row_statements({**self._rows, HEAD: self._head}):
                     new.execute(*statement)
                 database.merge_log(new)  # closing does so too, but would not report a failure
         except BaseException:
@@ -348,6 +358,12 @@ class StoreFile:
             self.on_room(self._room, lost)
         if path is not None and is_own:
             self.on_set_aside(path)
+
+    def _keep(self, db: sqlite3.Connection) -> None:
+        """Copy the file for an operator. It stays in use meanwhile, so that a crash leaves the node its copy."""
+        lost = self._copy(db)
+        path = keep_diverged(self._path(".db.new"), self._file)
+        _log.error("copy_diverged", path=str(path), lost_blocks=len(lost))
 
     # -- writes, and the room for them
 
@@ -404,10 +420,10 @@ class StoreFile:
         wanted = {**dict.fromkeys(rows), **write.rows} if write.is_whole else write.rows
         changes = {key: value for key, value in wanted.items() if value != rows.get(key)}
         for key, value in changes.items():
-            total += _checksum(key, value) - _checksum(key, rows.get(key))
-        head = _sealed(msgpack.packb((FORMAT, *self._owner, self._number + 1, write.stamp, is_new, total)))
+            total += checksum(key, value) - checksum(key, rows.get(key))
+        head = Head(FORMAT, *self._owner, self._number + 1, write.stamp, is_new, total).encode()
         first, *rest = chain(
-            database.statements("blocks", write.blocks), database.statements("rows", {**changes, _HEAD: head})
+            database.block_statements(write.blocks), database.row_statements({**changes, HEAD: head})
         )
         for statement in (("BEGIN", ()), first, *rest, ("COMMIT", ())) if rest else (first,):
             db.execute(*statement)
@@ -419,11 +435,3 @@ class StoreFile:
                 del rows[key]
             else:
                 rows[key] = value
-
-
-def _checksum(key: bytes, value: bytes | None) -> int:
-    return 0 if value is None else zlib.crc32(value, zlib.crc32(key, len(key)))
-
-
-def _sealed(head: bytes) -> bytes:
-    return zlib.crc32(head).to_bytes(4) + head

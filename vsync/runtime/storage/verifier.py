@@ -40,7 +40,8 @@ class Verifier:
 
     def _verify_rows(self, db: sqlite3.Connection, rows: Mapping[bytes, bytes]) -> None:
         if keys := self._rows[-AT_ONCE:]:
-            found = db.execute(f"SELECT key, value FROM rows WHERE key IN ({', '.join('?' * len(keys))})", keys)
+            places = ", ".join("?" * len(keys))
+            found = db.execute(f"SELECT key, value FROM checked_rows WHERE key IN ({places})", keys)
             if dict(found.fetchall()) != {key: rows[key] for key in keys if key in rows}:
                 raise Unusable("a row is corrupt")
             del self._rows[-AT_ONCE:]

@@ -107,6 +107,14 @@ class Catalog:
             return state.doubt
         return "" if past is not None and past.cleared[0] >= self.whole_since else self.doubt
 
+    def is_recovered(self) -> bool:
+        """True if a state has been resumed, imported or created since ``whole_since``.
+
+        Each of these follows a read, so a quorum has stored this lineage. Marks begin one in the middle of a view.
+        """
+        states = (state for state in self.states.values() if state.exists and not state.doubt)
+        return self.doubt != TOO_MANY_USED and any(state.generation[0] >= self.whole_since for state in states)
+
     def block_keys(self) -> list[bytes]:
         """Return the keys of all blocks."""
         return [key[1:] for key in self.rows if key[:1] == BLOCK]

@@ -308,6 +308,14 @@ class Dropped(TypedDict):
     why: str
 
 
+class SetAsideFile(TypedDict):
+    """A file of a store that a node no longer uses. It may have writes that no other copy has."""
+
+    file: str  #: its name in the node's state directory
+    bytes: int
+    stays: bool  #: false while the node may be about to delete it
+
+
 class SaidFacts(TypedDict):
     """What a node has said of itself ``age_us`` ago."""
 
@@ -323,6 +331,7 @@ class SaidFacts(TypedDict):
     no_inodes: NotRequired[bool]  #: that is why the disk of its state directory is full
     unwritable: NotRequired[bool]  #: its state directory is read-only, or the daemon's user may not write there
     runtime_full: NotRequired[bool]  #: there is no room for the lease pages of new sessions
+    set_aside: NotRequired[list[SetAsideFile]]
     dropped: NotRequired[list[Dropped]]
     sick_nodes: NotRequired[list[SickNode]]
     loss: NotRequired[list[PathLoss]]

@@ -199,6 +199,11 @@ class Faults(Operator):
             host.lose_disk()
         self.guarantee.copy_lost()
         self.repair(self.hosts)
+        self.continue_with(rest)
+        self._work()
+
+    def continue_with(self, rest: list[SimNode]) -> None:
+        """Start these hosts, and override the quorum."""
         self.start(rest)
         self.world.wait(1)
 
@@ -212,7 +217,6 @@ class Faults(Operator):
         self.world.insist(
             "an override", is_primary, lambda: self.command("node", "bootstrap", rest[0], override=True)
         )
-        self._work()
 
     # -- releases
 

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from functools import partial
+from functools import cached_property, partial
+from random import Random
 
 from tests.lab.ring.disks.faults import Faults
 from tests.lab.ring.simulator.host import SimNode
@@ -162,6 +163,65 @@ class Episodes(Faults):
             self.start(self.hosts)
             world.met["disk renewed"] += 1
         world.insist("the readiness of all nodes", self._are_ready, self.help_out)
+
+    @cached_property
+    def _disk_rng(self) -> Random:
+        return Random(f"states/disks/{self.cluster.options.seed}")
+
+    def decay(self) -> None:
+        """One disk fails reads, flips bits, or loses its file, while the others are sound. No loss is excused."""
+        world, rng = self.world, self._disk_rng
+        self.mend()
+        hosts = [each for each in self.cluster.nodes.values() if self.is_majority(self.others([each]))]
+        if world.plan.diskless or self.guarantee.has_few_voters or not hosts:
+            return
+        for _ in range(rng.randint(1, 3)):
+            world.insist("the readiness of all nodes", self._are_ready, self.help_out)
+            host, how = rng.choice(hosts), rng.choice(["reads", "bits", "deleted", "rewritten", "set aside"])
+            world.say(f"the disk of node {host.id} decays: {how}")
+            world.met[f"decay: {how}"] += 1
+            world.wait(1, world.have_disks_all_rows)
+            some = [key for key in sorted(host.blocks) if rng.random() < 0.5]
+            if how == "set aside":
+                self.kill([host])
+                host.corrupt_file(rng.choice(sorted(host.copies)))
+                self.start([host])
+            elif how in ("deleted", "rewritten"):
+                world.corrupted.add(host)
+                host.rewrite_states(some, how == "deleted")
+            host.fails_reads = how == "reads"
+            for key in some if how == "bits" else ():
+                host.flip_bit(key, rng.randrange(1 << 16))
+            self._busy()
+            self.probe(host)
+            host.fails_reads = False
+            host.verify()
+            world.wait(0.1)
+        world.insist("the readiness of all nodes", self._are_ready, self.help_out)
+
+    def diverge(self) -> None:
+        """An operator continues with nodes that lag. The others then return with their disks, one at a time."""
+        world, rng = self.world, self._disk_rng
+        self.mend()
+        is_plain = self.cluster.options.quorum.policy == "majority" and not self.guarantee.has_few_voters
+        if not is_plain or world.plan.diskless or len(self.votes) < 3 or set(self.votes.values()) != {1}:
+            return
+        rest = self.others(gone := self.majority())
+        self.spoil(rest, HUNG)
+        self._attempt(gone[0], 0.3)
+        self.kill(self.hosts)
+        self.repair(rest)
+        for host in [each for each in gone if rng.random() < 0.3]:
+            host.corrupt_file(world.store)
+            self.guarantee.copy_lost()
+        self.continue_with(rest)
+        if rng.random() < 0.7:
+            self.probe(rest[0])
+        for host in gone:
+            host.start()
+            world.insist("a return", lambda host=host: host.view and rest[0].id in host.view.nodes)
+        world.met["nodes have diverged"] += 1
+        self._work()
 
     def _are_ready(self) -> bool:
         """As ``vsync status`` shows it."""

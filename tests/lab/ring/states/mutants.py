@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from tests.lab.mutant import FIRST, Mutant, episodes
 from tests.lab.ring.states.plan import Plan
+from vsync.core.core import Core
 from vsync.replicas.applier import Applier
 from vsync.replicas.own_calls import Outbox
 from vsync.services.states import log
 from vsync.services.states.catalog import Catalog
 from vsync.services.states.log import Log, OwnCopy
 from vsync.services.states.reads import Reads
-from vsync.store import copies
+from vsync.store import copies, lineage
 from vsync.store.store import Store
 
 
@@ -39,6 +40,10 @@ MUTANTS = (
         (Catalog.begin_view, FIRST, "doubt = ''"), needs=episodes("reform")),
     Mutant("states: a name that may have been lost begins empty", "STATE-EMPTY",
         (Catalog.why_lost, "else self.doubt", "else ''"), needs=episodes("reform")),
+    Mutant("states: a returning node overwrites writes that a recovery has not seen", "STATE-KEPT",
+        (lineage.diverged_from, FIRST, "return 0"), is_scripted=True),
+    Mutant("states: a file that was set aside is deleted after a loss", "STATE-KEPT",
+        (Core.has_replaced, "return ring >= max(", "return 0 <= max("), is_scripted=True),
     Mutant("states: votes change before the states are stored", "STATE-STALE",
         (Store.allows_votes, FIRST, "return True"), needs=episodes("outvote")),
     Mutant("states: a node is ready without its copy", "STATE-OUTDATED",

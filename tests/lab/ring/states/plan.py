@@ -15,6 +15,8 @@ EPISODES = {
     "replace": 0.1, "configure": 0.1, "renew_disks": 0.15, "fill": 0.15, "pause": 0.15, "reform": 0.3,
     "blank": 0.15, "crowd": 0.2, "overtake": 0.1, "dispute": 0.3,
 }  # fmt: skip
+#: Further episodes, which follow the others. A generator of their own chooses them and their faults.
+DISK_EPISODES = {"decay": 0.25, "diverge": 0.15}
 #: What happens besides plain reads and writes, with the share of the seeds that have it.
 TRAITS = {
     "invalid": 0.5, "risky": 0.2, "kill": 0.6, "close": 0.4, "disconnect": 0.6, "stall": 0.4, "delete": 0.2,
@@ -83,4 +85,6 @@ def draw(seed: int) -> Plan:
     traits = tuple(name for name, share in TRAITS.items() if rng.random() < share)
     tiny = {name: rng.choice(values) for name, (share, values) in TINY.items() if rng.random() < share}
     traits += ("shrinks",) * (rng.random() < 0.4)  # programs declare some writes as removals, although none is one
-    return Plan(faults.options, faults.episodes, faults.diskless, faults.upgrades, kinds, traits, _SHORT | tiny)
+    disks = Random(f"states/plan/disks/{seed}")
+    episodes = *faults.episodes, *(name for name, share in DISK_EPISODES.items() if disks.random() < share)
+    return Plan(faults.options, episodes, faults.diskless, faults.upgrades, kinds, traits, _SHORT | tiny)

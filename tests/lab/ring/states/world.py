@@ -6,6 +6,7 @@ STATE-COPY  Disks with equal stamps have equal catalogs, and a disk has every bl
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Sequence
+from functools import partial
 from itertools import count
 from typing import Any
 
@@ -13,8 +14,10 @@ from tests.lab.ring.disks.guarantee import Guarantee
 from tests.lab.ring.disks.stage import Stage
 from tests.lab.ring.groups.sessions import SessionsPlugin
 from tests.lab.ring.simulator.host import SimNode
+from tests.lab.ring.simulator.machine import SetAside
 from tests.lab.ring.states.connection import RETRY, Connection
 from tests.lab.ring.states.copy import INVALID, PLAIN, RISKY
+from tests.lab.ring.states.last_copies import LastCopies
 from tests.lab.ring.states.ledger import Ledger
 from tests.lab.ring.states.plan import MB, Plan
 from tests.lab.ring.states.program import Call, Program
@@ -62,6 +65,7 @@ class World(Stage):
         self.has_had_full_disks = False
         self.final_outcomes = (*self.final_outcomes, *["quota"] * (MB in plan.budgets))
         self._catalogs: dict[Stamp, dict[bytes, bytes]] = {}
+        self.last_copies = LastCopies(self.cluster, self._must_survive)
         self._chore: Call | None = None
         self.cluster.trace.subscribe(Noted, self._noted)
 
@@ -76,6 +80,8 @@ class World(Stage):
     def started(self, node: SimNode) -> None:
         """A full disk outlasts its process."""
         super().started(node)
+        node.on_give_up = partial(self._given_up, node)
+        self.last_copies.started(node)
         if node in self.rooms:
             node.disk_measured(self.rooms[node])
 
@@ -87,6 +93,15 @@ class World(Stage):
         if host.has_state_dir and room < PLENTY:
             self.rooms[host], self.has_had_full_disks = room, True
 
+    def _must_survive(self, name: str) -> bool:
+        is_covered = name.endswith(f"-{self.guarantee.era}") and not self.guarantee.gaps
+        return is_covered and not self.ledgers[name].has_deletions
+
+    def _given_up(self, node: SimNode, file: SetAside) -> None:
+        self.met["file given up"] += 1
+        if file.store == self.store:
+            self.last_copies.deleted(node, file.copy)
+
     def _noted(self, event: Noted) -> None:
         if self._trace is not None and event.name.startswith(("states.", "view_installed")):
             self.say(f"{event.who} {event.text()}")
@@ -97,6 +112,7 @@ class World(Stage):
         self._step(step)
         if step != "synced" or (copy := node.copies[self.store]).stamp is None:
             return
+        self.last_copies.written(node)
         rows = {key: row for key, row in copy.rows.items() if key[:1] in (GLOBAL, STATE, BLOCK, PAST)}
         if (other := self._catalogs.setdefault(copy.stamp, rows)) != rows:
             raise Violation("STATE-COPY", f"node {node.id} has {rows} at {copy.stamp}, but another had {other}")

@@ -212,10 +212,11 @@ def test_nothing_but_a_store_needs_sqlite():
     subprocess.run([sys.executable, "-c", program], check=True)
 
 
-def test_deleting_a_node_leaves_none_of_its_facts(tmp_path):
+def test_deleting_a_node_leaves_only_the_files_that_were_set_aside(tmp_path):
     with closing(StateDirectory(tmp_path, "test", 1)) as directory:
         directory.open_store("facts")
-    for name in ("facts.db-wal", "facts.db.new", "facts.db.unusable", "facts.db.unusable2-wal", "facts.written"):
+    set_aside = {"facts.db.unusable", "facts.db.unusable-wal", "states.db.diverged2"}
+    for name in ("facts.db-wal", "facts.db.new", "facts.written", *set_aside):
         (tmp_path / name).touch()
     delete_node(tmp_path)
-    assert [path.name for path in tmp_path.iterdir()] == ["lock"]
+    assert {path.name for path in tmp_path.iterdir()} == {"lock", *set_aside}

@@ -75,7 +75,7 @@ def test_the_next_start_finds_the_rows_and_the_stamp(tmp_path):
 
 def _change_row(path):
     with closing(sqlite3.connect(path)) as db, db:
-        db.execute("UPDATE rows SET value = ? WHERE key = ?", (b"run", b"\0job"))
+        db.execute("UPDATE checked_rows SET value = ? WHERE key = ?", (b"run", b"\0job"))
 
 
 def _drop_row(path):
@@ -99,8 +99,8 @@ DAMAGES = {
     "overwritten": lambda path: path.write_bytes(b"x" * 8192),
     "a newer header": _flip(lambda data: 18, 4),
     "an unknown format": _flip(lambda data: 47, 1),
-    "a renamed column": _flip(lambda data: data.index(b"TABLE rows (key") + 12, 1),
-    "a schema that is no text": _flip(lambda data: data.index(b"CREATE TABLE rows") + 8, 128),
+    "a renamed column": _flip(lambda data: data.index(b'checked_rows" (key') + 16, 1),
+    "a schema that is no text": _flip(lambda data: data.index(b'CREATE TABLE "checked_rows') + 8, 128),
     "a changed row": _change_row,
     "a missing row": _drop_row,
 }
@@ -230,6 +230,7 @@ def test_a_new_node_ignores_the_copy_that_the_last_release_has_left_behind(tmp_p
         if not path.name.startswith(("facts", "stores")):
             path.unlink()
     assert found_in(tmp_path) == Copy()
+    assert (tmp_path / "facts.db.unusable").exists()
 
 
 def test_a_deleted_node_leaves_no_rows(tmp_path):
