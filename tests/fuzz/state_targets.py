@@ -112,13 +112,14 @@ def valid_requests():
         "verdict": {"index": 2, "seen": 2, "raised": [0], "text": "KeyError"},
         "claim": {"upload": b"v", "permissions": 0o600, "owner": [1, 2]},
         "set_access": {"permissions": 0o666, "owner": [1, 2]},
+        "set_limits": {"settings": {"states.state_mb": 5, "states.user_states": 1}},
         "abandon": upload,
         "piece": {"number": 1, "data": b"d", "first": False, **upload},
         "seal": {"pieces": 1, "base": 2, **upload},
         "begin": begin | upload,
         "ls": {"after": ""},
         "delete": {"generation": generation},
-        **{verb: {} for verb in ("sync", "resume", "discard", "accept_loss")},
+        **{verb: {} for verb in ("sync", "resume", "discard", "accept_loss", "limits")},
     }
     return [(verb, {"group": name, **args}) for verb, args in arguments.items() for name in "dn"]
 
@@ -177,6 +178,7 @@ class StateMessages(Target):
             messages.SEAL: (b"u", 1, 2), messages.BEGIN: (b"u", 1, 0, 0, place, True, True, "1.5:7"),
             messages.RESUME: (place, place), messages.DISCARD: (b"2",), messages.DELETE: (place, place, True),
             messages.ACCEPT: (core.states.log.catalog.whole_since,), messages.MARKS: ([("d", place)], True),
+            messages.SET_LIMITS: ([("state_mb", 5)],),
         }  # fmt: skip
         self.seeds = [
             Message(core.view.id, 1, kind, name, fields[kind]).encode() for kind in fields for name in "dn"

@@ -66,6 +66,7 @@ def test_after_a_restore_every_name_is_lost_until_the_operator_accepts_that(host
     url = hosts.url("a")
     for name in ("exported", "saved"):
         write(url, "key", name)
+    hosts("a", "config", "set", "states.state_mb=512")
     hosts("a", "backup", "saved")
     write(url, "later", "exported")
     assert run(["states", "export", "exported", str(hosts.folder / "export"), "--url", url]) == 0
@@ -76,6 +77,8 @@ def test_after_a_restore_every_name_is_lost_until_the_operator_accepts_that(host
     for name in ("exported", "saved", "new"):
         with pytest.raises(vsync.StateLost):
             read(url, name)
+    with vsync.connect(url) as client:
+        assert client.settings()["settings"]["states.state_mb"] == 512
     assert "states_outdated" in codes(hosts, "a")
     assert run(["states", "import", str(hosts.folder / "export"), "--replace", "--url", url]) == 0
     assert run(["states", "accept-loss", "--url", url]) == 0

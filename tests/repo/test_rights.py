@@ -100,6 +100,9 @@ def test_the_rules_of_states_hold(user):
     assert ask(CALLER, "states", "follow", writer=b"x").get("exists", False) == is_user
     for verb in ("discard", "set_access", "accept_loss"):
         assert (ask(CALLER, "states", verb).get("code") != "denied") == (user in ALLOWED["operators"])
+    assert "settings" in ask(CALLER, "states", "limits")
+    limited = ask(CALLER, "states", "set_limits", settings={"states.state_mb": 5})
+    assert (limited.get("code") != "denied") == (user in ALLOWED["operators"])
     if is_user:
         ask(CALLER, "states", "follow", writer=b"x")
         claim = ask(CALLER, "states", "claim", upload=b"v", owner=[1, 1])

@@ -18,7 +18,7 @@ from vsync.client.client import Client
 from vsync.cluster.keystore.backup import Backup
 from vsync.errors import ConfigError
 from vsync.helpers.files import sync_directory
-from vsync.services.states.catalog import BLOCK, GLOBAL, PAST, STATE, Catalog
+from vsync.services.states.catalog import BLOCK, GLOBAL, LIMITS, PAST, STATE, Catalog
 from vsync.services.states.state import LOG, Checkpoint, State
 from vsync.store.blocks import size_of
 from vsync.store.saved import SavedStore
@@ -120,7 +120,7 @@ class _States:
             if each.exists
         }
         self._total, saved, unreadable = sum(sizes.values()), [], []
-        self._add_rows({key: row for key, row in self._catalog.rows.items() if key[:1] in (GLOBAL, PAST)})
+        self._add_rows({key: row for key, row in self._catalog.rows.items() if key[:1] in (GLOBAL, PAST, LIMITS)})
         for name in sorted(sizes):
             if self._save(name):
                 saved.append(name)

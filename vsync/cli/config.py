@@ -17,6 +17,7 @@ from vsync.helpers.option_types import MAX_COUNT, duration
 from vsync.helpers.text import setting
 from vsync.helpers.text_table import say, show
 from vsync.monitoring.health.configuration import short_wait
+from vsync.types.limits import STATES_PREFIX
 from vsync.types.presets import Preset
 from vsync.types.settings import Settings
 from vsync.types.status.node import Status
@@ -24,10 +25,11 @@ from vsync.types.status.node import Status
 
 @click.group()
 def config() -> None:
-    """Show and change the cluster-wide settings: [timing], [quorum] and [locks].
+    """Show and change the cluster-wide settings: [timing], [quorum], [locks] and [states].
 
     The cluster agrees on these settings once all nodes have joined. From then on, the agreed settings take
-    precedence over each node's configuration file.
+    precedence over each node's configuration file. A limit under [states] comes from each node's file until you
+    set it with this command.
     """
 
 
@@ -53,7 +55,7 @@ def show_(url: str | None, as_json: bool) -> int:
 def diff(url: str | None, as_json: bool) -> int:
     """Show where the members' configuration files differ from the settings in effect.
 
-    The exit code is 1 if there are differences.
+    The exit code is 1 if there are differences. The table [states] is not compared.
     """
     with connect(url, "vsync") as client:
         answer = client.settings()
@@ -78,6 +80,7 @@ def set_(url: str | None, as_json: bool, timers: Preset | None, settings: tuple[
 
     The new settings are in effect when the command returns. Update the configuration files to match. A setting
     whose name ends in _ms also accepts a time with a unit, such as 3s. KEY=VALUE takes precedence over --timers.
+    Change the limits of replicated states, such as states.state_mb, separately from other settings.
     """
     if not settings and timers is None:
         raise click.UsageError("specify KEY=VALUE, as in timing.lease_ms=3000, or --timers")
@@ -111,6 +114,8 @@ def _pair(text: str) -> tuple[str, Any]:
     if key.endswith("_ms") and re.fullmatch(r"[1-9]\d{0,2}\.\d{3}", value):  # in many countries, thousands
         meanings = f"{value.replace('.', '')} or {value}ms"
         raise click.UsageError(f"{text!r} is ambiguous; write {meanings}")
+    if key.startswith(STATES_PREFIX) and re.fullmatch(r"-?[0-9]{1,18}", value):
+        return key, int(value)
     with contextlib.suppress(ArgumentTypeError, click.BadParameter):  # given text, the node says what it wants
         if key.endswith("_ms"):
             ms = round(duration(-MAX_COUNT, high=MAX_COUNT, unit="ms")(value), 6)

@@ -35,7 +35,7 @@ from vsync.services.groups.service import NAME_LIMIT
 from vsync.transport.address import is_lost
 from vsync.transport.cluster_key import Keys, load_key
 from vsync.transport.config import NEEDS_KEY, TRANSPORTS, TransportConfig, check_addresses, check_key
-from vsync.types.limits import STATE_SETTINGS
+from vsync.types.limits import MOST_OF_STATES, STATE_SETTINGS
 from vsync.types.node_list import MAX_BYTES, MAX_NODE, MAX_VOTES, NodeList, Peer, parse_address
 from vsync.types.settings import ANSWER, ANSWERS, KEEP
 from vsync.types.settings import Settings as SharedSettings
@@ -49,7 +49,6 @@ DEFAULT_SOCKET = Path("/run/vsync/vsyncd.sock")
 _LOG_LEVELS = ("debug", "info", "warning", "error")
 _LOG_FORMATS = ("auto", "json", "text")
 _MAX_RECORDER_MB = 4096
-_MOST_OF_STATES = {"state_mb": 2000, "user_mb": 1_000_000, "user_states": 100_000}
 _MAX_HISTORY = 10_000_000
 _NEW_NODE = Peer(1, "new", ("localhost:7410",))  #: stands in for a node that does not exist yet
 # sockaddr_un holds 108 bytes with the final zero; the kernel's own message does not say so.
@@ -289,7 +288,7 @@ def _settings(
 
 
 def _states(table: Section) -> dict[str, int]:
-    found = {key: table.integer(key, 1, most, STATE_SETTINGS[key]) for key, most in _MOST_OF_STATES.items()}
+    found = {key: table.integer(key, 1, most, STATE_SETTINGS[key]) for key, most in MOST_OF_STATES.items()}
     table.end()
     return {key: value for key, value in found.items() if key in table.values}
 

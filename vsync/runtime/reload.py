@@ -27,6 +27,7 @@ _REMEDIES = {
     "timing.": _SHARED,
     "locks.": _SHARED,
     "quorum.": _SHARED,
+    "states.": _SHARED,
 }
 
 

@@ -36,6 +36,8 @@ MEMORY = Limit("bytes in the buffers of slow connections", 256 << 20, 1 << 30)
 
 #: The defaults of the table ``[states]``: MiB of one replicated state, and MiB and number of those of one user.
 STATE_SETTINGS = {"state_mb": 100, "user_mb": 1000, "user_states": 1000}
+MOST_OF_STATES = {"state_mb": 2000, "user_mb": 1_000_000, "user_states": 100_000}  #: their highest values
+STATES_PREFIX = "states."  #: of their keys in ``vsync config``
 MESSAGES = 256  #: of one user, operators too, that wait for the token; beyond that its sending sessions wait ..
 MESSAGE_BYTES = 4 << 20  #: .. and beyond so many bytes in them
 POSTPONED = 256  #: requests of one user, operators too, behind a long event; beyond that its sessions wait

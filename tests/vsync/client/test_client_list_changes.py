@@ -45,7 +45,7 @@ class Rig(Plugin):
         self.replies[rid] = ok, data
 
     def call(self, service, verb, args, timeout):
-        if verb != "ls" and not self.refusals:
+        if verb not in ("ls", "limits") and not self.refusals:
             self.before_change()
         self.sim.disturbed()
         self.sim[1].request(SESSION, 100, service, verb, args)

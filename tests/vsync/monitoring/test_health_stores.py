@@ -73,6 +73,8 @@ def with_states(store=None, facts=None, **states):
         ({}, {"doubt": "not_binding", "count": 0}, ["states_outdated"]),
         ({}, {"doubt": "disks_lost", "lost": 1}, ["states_outdated"]),
         ({}, {"lost": 1}, ["states_lost"]),
+        ({}, {"limits_reached": {}}, []),
+        ({}, {"limits_reached": {"states.state_mb": 2000}}, ["states_at_limit"]),
     ],
 )
 def test_findings_about_states(store, states, codes):

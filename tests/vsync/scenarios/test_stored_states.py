@@ -15,11 +15,13 @@ from tests.lab.ring.states.world import World
 from tests.mutation import fails_with, named, reverted
 from vsync.core.core import Core
 from vsync.replicas import origin
-from vsync.services.states import service
-from vsync.services.states.catalog import Catalog
-from vsync.services.states.log import Log
+from vsync.services.states import limits, service
+from vsync.services.states.catalog import LIMITS, Catalog
+from vsync.services.states.log import Log, OwnCopy
 from vsync.store import copies, lineage
+from vsync.store.blocks import RESERVE_BYTES
 from vsync.types.views import QuorumConfig
+from vsync.wire import versions
 
 #: Each write becomes a block, and only the disk has it.
 BLOCKS = {"vsync.services.states.catalog.TAIL_BYTES": 1, "vsync.store.blocks.CACHE_BYTES": 0}
@@ -191,13 +193,79 @@ def test_the_older_checkpoint_replaces_one_that_is_corrupt_on_all_disks(begin):
     assert outcome(operator, b, "read", 40) == "ok"  # the ledger demands all writes
 
 
-@fails_with(reverted(service._older_members, "< release", "< b''"))
+@fails_with(reverted(versions.older_members, "< release", "< b''"))
 def test_the_permissions_of_a_state_do_not_change_beside_a_node_of_the_last_release(begin):
     for is_former, expected in ((False, "ok"), (True, "older_node")):
         operator, a, _, _ = begin(is_former=is_former)
         call = operator.world.command(a, "set_access")
         operator.world.wait(10, lambda call=call: call.outcome)
         assert call.outcome == expected
+
+
+def set_limits(operator, host):
+    call = operator.world.command(host, "set_limits")
+    operator.world.wait(10, lambda: call.outcome)
+    return call.outcome
+
+
+def limits_at(host):
+    """Those that an operator has set."""
+    shared = host.core.states.log.catalog.limits
+    return shared and shared.values
+
+
+def test_limits_change_on_full_disks_and_survive_with_the_last_copy(begin):
+    operator, a, b, c = begin()
+    for host in operator.hosts:
+        operator.world.set_room(host, -RESERVE_BYTES)
+    assert [outcome(operator, a, "write"), set_limits(operator, a)] == ["no_space", "ok"]
+    wanted = limits_at(a)
+    cut_power(operator, [a, b, c])
+    assert outcome(operator, c, "write") == "ok"
+    operator.world.wait(1, operator.world.have_disks_all_rows)
+    cut_power(operator, [])
+    for host in (a, b):
+        host.lose_copies()
+    operator.guarantee.copy_lost()
+    operator.start([a, b, c])
+    assert outcome(operator, a, "read") == "StateLost"
+    assert limits_at(a) == limits_at(c) == wanted is not None
+    assert set_limits(operator, a) == "ok"
+
+
+@fails_with(reverted(limits.check_releases, "if older :=", "if older := '' and"))
+def test_limits_are_not_set_beside_a_node_of_the_last_release(begin):
+    operator, a, _, _ = begin(is_former=True)
+    assert set_limits(operator, a) == "older_node"
+
+
+def test_only_the_first_change_of_limits_needs_all_nodes(begin):
+    operator, a, _, c = begin()
+    for expected in ("invalid", "ok"):
+        operator.leave([c])
+        assert outcome(operator, a, "write") == "ok"
+        assert set_limits(operator, a) == expected
+        operator.mend()
+        assert limits_at(c) == limits_at(a)
+        assert set_limits(operator, a) == "ok"
+
+
+@fails_with(
+    reverted(Log._continue_in, "older_members(view, SETS_LIMITS)", "False"),
+    reverted(OwnCopy._return_to_disk, "not self.catalog.limits.belongs_to(self.stamp)", "False"),
+)
+def test_no_node_has_the_limits_after_a_downgrade_and_another_upgrade(begin):
+    operator, a, _, c = begin()
+    assert set_limits(operator, a) == "ok"
+    row = a.core.states.log.catalog.rows[LIMITS]
+    operator.leave([c])
+    c.former = True
+    operator.mend()
+    operator.world.wait(1, operator.world.have_disks_all_rows)
+    cut_power(operator, [])
+    c.former, c.copies["states"].rows[LIMITS] = False, row  # 0.7.0 leaves it on its disk
+    operator.mend()
+    assert [limits_at(host) for host in operator.hosts] == [None] * 3
 
 
 @fails_with(reverted(Core.has_replaced, "return ring >= max(", "return 0 <= max("))

@@ -373,6 +373,16 @@ def _waits_for_copies(found: Diagnosis, site: Site) -> list[Step]:
     return [Step("wait", f"start {found.names}, or restore contact"), *if_lost]
 
 
+@_remedy_of("states_at_limit")
+def _states_at_limit(found: Diagnosis, site: Site) -> list[Step]:
+    """There is no command if the limits already have their highest values."""
+    shrink = Step("free_space", "remove data from the states, or delete some (vsync states ls)")
+    if not (setting := found.details["setting"]):
+        return [shrink]
+    raise_limit = site.at_daemon(site.node, f"vsync config set {setting}")
+    return [shrink, *only_if("wanted", "if the states should grow further", [raise_limit])]
+
+
 @_remedy_of("states_outdated")
 def _states_outdated(found: Diagnosis, site: Site) -> list[Step]:
     purpose = "after you have imported any newer exports with vsync states import"

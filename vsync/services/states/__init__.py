@@ -7,8 +7,9 @@ wait for a large state. The nodes do not look into writes or checkpoints.
   the bulk of the data.
 * ``log`` runs it in a view, stores it, and says what is confirmed. ``transfer`` brings a node up to date, and
   ``reads`` finds the newest confirmed position without the ring.
-* ``service`` takes the requests of programs, ``quotas`` refuses those that do not fit, and ``former_states``
-  marks the names whose states are still in the snapshot files of an earlier release.
+* ``service`` takes the requests of programs, ``quotas`` refuses those that do not fit, ``limits`` has the
+  settings for that, and ``former_states`` marks the names whose states are still in the snapshot files of an
+  earlier release.
 
 Invariant: nothing that a program is told depends on a change that is not confirmed.
 """

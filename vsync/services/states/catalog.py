@@ -8,6 +8,7 @@ not continue. The rows::
     "s" NAME        a ``State``
     "b" KEY         a block: the name of its state, its owner, and its place among that owner's blocks
     "p" NAME        a ``Past``
+    "l"             the ``SharedLimits``, if an operator has set any
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ import msgpack
 from vsync.errors import RequestFailed
 from vsync.helpers.shapes import COUNT, unpacked
 from vsync.services.groups.access import Access
+from vsync.services.states.limits import SharedLimits
 from vsync.services.states.messages import NOWHERE, PLACE, Message, Place
 from vsync.services.states.state import LOG, Checkpoint, State
 from vsync.store.blocks import KEY_BYTES, key_of
@@ -29,7 +31,7 @@ TAIL_BYTES = 16 << 10  #: The tail is part of a row that each write replaces, so
 WRITERS_KEPT = 256
 PASTS_KEPT = 10_000
 
-GLOBAL, STATE, BLOCK, PAST = b"g", b"s", b"b", b"p"
+KINDS = GLOBAL, STATE, BLOCK, PAST, LIMITS = b"g", b"s", b"b", b"p", b"l"
 #: Reasons for doubt, beside those of ``vsync.store.copies``.
 USED, TOO_MANY_USED = "used", "too_many_used"
 
@@ -57,11 +59,12 @@ class Catalog:
     """Raises ``ValueError`` if the rows make no sense. It ignores those of other kinds."""
 
     def __init__(self, rows: Mapping[bytes, bytes]) -> None:
-        self.rows = {key: row for key, row in rows.items() if key[:1] in (GLOBAL, STATE, BLOCK, PAST)}
+        self.rows = {key: row for key, row in rows.items() if key[:1] in KINDS}
         self.states: dict[str, State] = {}
         self.pasts: dict[str, Past] = {}
         self.whole_since = 0  #: the sequence number of the ring in which the store has begun, or had its last loss
         self.doubt = ""  #: why a name that is not here may still have had a state
+        self.limits: SharedLimits | None = None
         self.added: dict[bytes, bytes] = {}  #: new blocks, until the caller takes them
         self.removed: list[bytes] = []  #: likewise
         self._changed: set[bytes] = set()  # keys of rows
@@ -70,7 +73,7 @@ class Catalog:
         self._here = NOWHERE
         self._handlers: Sequence[Callable[..., Change]] = (
             self._write, self._verdict, self._claim, self._piece, self._seal, self._begin, self._resume,
-            self._discard, self._delete, self._accept, self._marks, self._set_access,
+            self._discard, self._delete, self._accept, self._marks, self._set_access, self._set_limits,
         )  # fmt: skip
         self._parse()
 
@@ -82,6 +85,8 @@ class Catalog:
                 self.states[rest.decode()] = State.decode(row)
             elif kind == PAST:
                 self.pasts[rest.decode()] = Past(*unpacked(row, (PLACE, PLACE)))
+            elif kind == LIMITS:
+                self.limits = SharedLimits.decode(row)
             elif kind == BLOCK:
                 blocks.append((*unpacked(row, (str, bytes, COUNT)), rest))
             else:
@@ -149,6 +154,11 @@ class Catalog:
         for name, state in sorted(self.states.items()) if doubt else ():
             state.doubt = doubt
             self._end_upload(name, state)
+
+    def store_limits(self, limits: SharedLimits | None) -> None:
+        """Replace or remove the row of the limits."""
+        self.limits = limits
+        self._set(LIMITS, None if limits is None else limits.encode())
 
     def apply(self, message: Message, here: Place) -> Change:
         """Apply the message at this position. Raises ``RequestFailed`` if it changes nothing."""
@@ -323,6 +333,11 @@ class Catalog:
         state.access = Access(*access)
         self._touch(name)
         return Change({}, reset=[name])
+
+    def _set_limits(self, _: str, values: Iterable[tuple[str, int]]) -> Change:
+        before = self.limits.values if self.limits else {}
+        self.store_limits(SharedLimits(self._here[:2], {**before, **dict(values)}))
+        return Change({})
 
     def _accept(self, _: str, whole_since: int) -> Change:
         """Accept the loss in the ring ``whole_since`` for all names. What 0.6.0 has used is decided by name."""

@@ -10,12 +10,13 @@ from typing import Any, NamedTuple
 import msgpack
 
 from vsync.helpers.shapes import COUNT, PAIR, fits
+from vsync.services.states.limits import VALUES
 
 #: No installed service may have this tag.
 TAG = 0
 WRITE, VERDICT, CLAIM, PIECE, SEAL, BEGIN, RESUME, DISCARD, DELETE, ACCEPT, MARKS = range(11)
-#: A node of 0.7.0 would skip this kind, and its catalog would differ. So no member of the view may be one.
-SET_ACCESS = 11
+#: A node of 0.7.0 would skip these kinds, and its catalog would differ. So no member of the view may be one.
+SET_ACCESS, SET_LIMITS = 11, 12
 
 Place = tuple[int, int, int]  #: the id of a ring, and a position in it
 NOWHERE: Place = (0, 0, 0)
@@ -42,6 +43,7 @@ _FIELDS = {
     ACCEPT: (COUNT,),
     MARKS: ([(str, PLACE)], bool),
     SET_ACCESS: (PLACE, ACCESS),
+    SET_LIMITS: (VALUES,),
 }
 _HEAD = (PAIR, COUNT, range(len(_FIELDS)), str, tuple)
 

@@ -1,7 +1,7 @@
 """What a node refuses before it sends a message: too much for a state, for a user, or for the disks.
 
-These decisions are the sender's alone, so the nodes need not agree on the settings. Writes that several nodes send
-simultaneously can exceed a limit by their own size.
+These decisions are the sender's alone, so the nodes' files need not agree on the limits. Writes that several nodes
+send simultaneously can exceed a limit by their own size.
 
 Only a program knows what its writes do to its state, so the size is that of the newest checkpoint. A write to a
 state that seems too large is refused for good only after the writer has made a new checkpoint.
@@ -22,7 +22,7 @@ from vsync.services.states.log import Log
 from vsync.services.states.state import State
 from vsync.store.blocks import LAST_BYTES, RESERVE_BYTES
 from vsync.store.store import Store
-from vsync.types.limits import STATE_SETTINGS
+from vsync.types.limits import STATE_SETTINGS, STATES_PREFIX
 
 MB = 1 << 20
 LEAST_LOG = 4 << 20  #: bytes of writes before a checkpoint is due, unless the limit is near
@@ -35,6 +35,7 @@ LOW_ROOM = 32 << 20
 #: What such a disk reports. Members compare the text, so a node of 0.7.0, which has another one, counts as full.
 SHORT = f"only removals fit: less than {size_text(RESERVE_BYTES + LOW_ROOM)} are free"
 FULL = f"at most {size_text(LAST_BYTES)} are free"
+_RAISE = f"raise the limit with vsync config set {STATES_PREFIX}"
 
 
 def shortage(room: int) -> str:
@@ -43,17 +44,38 @@ def shortage(room: int) -> str:
 
 
 class Quotas:
-    """``settings`` is the table ``[states]`` of the configuration."""
+    """``settings`` is the table ``[states]`` of the configuration. What an operator has set takes precedence."""
 
     def __init__(self, settings: Mapping[str, Any], log: Log, store: Store) -> None:
-        settings = {**STATE_SETTINGS, **settings}
-        self._state_bytes, self._user_bytes = settings["state_mb"] * MB, settings["user_mb"] * MB
-        self._user_states = settings["user_states"]
+        self._file: dict[str, int] = {**STATE_SETTINGS, **settings}
         self._log, self._store = log, store
+
+    def _setting(self, key: str) -> int:
+        shared = self._log.catalog.limits
+        return shared.values.get(key, self._file[key]) if shared else self._file[key]
+
+    def settings(self) -> dict[str, int]:
+        """Return the limits in effect, with the keys of ``vsync config``."""
+        return {STATES_PREFIX + key: self._setting(key) for key in STATE_SETTINGS}
+
+    def reached(self) -> dict[str, int]:
+        """Return those of the ``settings`` because of which a write or a creation would now be refused."""
+        catalog = self._log.catalog
+        usages = [catalog.usage(uid) for uid in {state.access.uid for state in catalog.states.values()}]
+        is_reached = {
+            "state_mb": any(state.size > self.limit_of(state) for state in catalog.states.values()),
+            "user_mb": any(size > self._user_bytes for _, size in usages),
+            "user_states": any(count >= self._setting("user_states") for count, _ in usages),
+        }
+        return {STATES_PREFIX + key: self._setting(key) for key in STATE_SETTINGS if is_reached[key]}
+
+    @property
+    def _user_bytes(self) -> int:
+        return self._setting("user_mb") * MB
 
     def limit_of(self, state: State) -> int:
         """Return how many bytes a state may have."""
-        return int(max(self._state_bytes, state.limit))
+        return max(self._setting("state_mb") * MB, state.limit)
 
     def is_save_due(self, state: State, times: int = 1) -> bool:
         """True if the log has grown as large as the checkpoint, so that saving costs no more than the writes."""
@@ -96,9 +118,9 @@ class Quotas:
 
     def check_creation(self, uid: int) -> None:
         """Raise if this user has too many states."""
-        if self._log.catalog.usage(uid)[0] >= self._user_states:
-            remedy = "delete some with vsync states delete, or raise [states] user_states"
-            raise RequestFailed("quota", f"user {uid} already has {self._user_states} states; {remedy}")
+        if self._log.catalog.usage(uid)[0] >= (most := self._setting("user_states")):
+            remedy = f"delete some with vsync states delete, or {_RAISE}user_states=NUMBER"
+            raise RequestFailed("quota", f"user {uid} already has {most} states; {remedy}")
 
     def check_upload(self, name: str, state: State, size: int, is_first: bool) -> None:
         """A checkpoint is admitted even beyond the limits, because it lets the log go, but not without a bound."""
@@ -116,9 +138,9 @@ class Quotas:
 
     def _excess(self, name: str, state: State, size: int, limit: int) -> str:
         if size > limit:
-            remedy = "remove something from it, or raise [states] state_mb"
+            remedy = f"remove something from it, or {_RAISE}state_mb=MIB"
             return f"the state {name!r} has {size_text(size)}, and its limit is {size_text(limit)}; {remedy}"
         if self._usage_with(state, size) > self._user_bytes:
-            remedy = "delete some with vsync states delete, or raise [states] user_mb"
+            remedy = f"delete some with vsync states delete, or {_RAISE}user_mb=MIB"
             return f"the states of user {state.access.uid} would exceed {size_text(self._user_bytes)}; {remedy}"
         return ""

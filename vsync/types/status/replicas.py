@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TypedDict
+from typing import NotRequired, TypedDict
 
 
 class ReplicaRow(TypedDict):
@@ -59,3 +59,5 @@ class StatesStatus(TypedDict):
     missing_blocks: int  #: How many blocks this node has yet to fetch.
     shortage: str  #: Why this node's disk should get no more data, for people.
     full_disks: str  #: Names the disks because of which writes are refused, for people.
+    #: The settings because of which writes or new states are refused, with their values. 0.7.0 omits it.
+    limits_reached: NotRequired[dict[str, int]]

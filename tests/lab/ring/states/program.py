@@ -182,9 +182,12 @@ class Program:
     async def command(self, verb: str) -> str:
         """Give an administrative command. Like the real ones, repeat the request while the node says so."""
         before, outcome = self.ledger.known(), "NotConnected"
-        args: dict[str, object] = {} if verb == "accept_loss" else {"group": self.ledger.name}
+        args: dict[str, object] = {} if verb in ("accept_loss", "set_limits") else {"group": self.ledger.name}
         if verb == "set_access":
             args["permissions"] = self.world.rng.choice([0o660, 0o666])
+        elif verb == "set_limits":  # only a seed with a tiny MB reaches these
+            key = self.world.rng.choice(["states.state_mb", "states.user_mb"])
+            args["settings"] = {key: self.world.rng.choice([50, 200, 2000])}
         self.ledger.has_deletions |= verb == "delete"
         self.ledger.permits += verb == "delete"  # once, however often it is repeated
         for _ in range(6):

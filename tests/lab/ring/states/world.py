@@ -22,7 +22,7 @@ from tests.lab.ring.states.ledger import Ledger
 from tests.lab.ring.states.plan import MB, Plan
 from tests.lab.ring.states.program import Call, Program
 from tests.lab.ring.states.runtime import SECOND
-from vsync.services.states.catalog import BLOCK, GLOBAL, PAST, STATE
+from vsync.services.states.catalog import BLOCK, KINDS
 from vsync.store.blocks import PLENTY
 from vsync.store.copies import Stamp
 from vsync.testing.evs_views import Violation
@@ -113,7 +113,7 @@ class World(Stage):
         if step != "synced" or (copy := node.copies[self.store]).stamp is None:
             return
         self.last_copies.written(node)
-        rows = {key: row for key, row in copy.rows.items() if key[:1] in (GLOBAL, STATE, BLOCK, PAST)}
+        rows = {key: row for key, row in copy.rows.items() if key[:1] in KINDS}
         if (other := self._catalogs.setdefault(copy.stamp, rows)) != rows:
             raise Violation("STATE-COPY", f"node {node.id} has {rows} at {copy.stamp}, but another had {other}")
         if all(key[1:] in node.blocks for key in rows if key[:1] == BLOCK):
@@ -217,7 +217,8 @@ class World(Stage):
         )
         trait = trait if trait in self.plan.traits and rng.random() < 0.7 else ""
         if trait in ("delete", "discard"):
-            self.command(host, trait if trait == "delete" else rng.choice(["discard", "discard", "set_access"]))
+            verbs = ["discard", "discard", "set_access", "set_limits"]
+            self.command(host, trait if trait == "delete" else rng.choice(verbs))
             return
         program, lease = self.program_at(host, is_new=rng.random() < 0.1), self.timing.lease
         if trait == "stuck" and program.session is not None:
