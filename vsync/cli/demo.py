@@ -16,7 +16,6 @@ import json
 import os
 import secrets
 import shlex
-import shutil
 import signal
 import socket
 import sys
@@ -110,7 +109,7 @@ def command_line() -> argparse.ArgumentParser:
         "--dir",
         metavar="DIR",
         help="Run one node for development until Ctrl-C, with a socket and a client key in this directory. The key "
-        "is reused in later runs.",
+        "and the stored data remain for later runs.",
     )
     parser.add_argument(
         "--listen",
@@ -275,7 +274,9 @@ def _develop(cluster: DevelopmentCluster, as_json: bool) -> None:
             print(f"\nFor remote clients (the node listens on {cluster.listen}):\n")
             print(f"  export VSYNC_URL={shlex.quote(cluster.remote_url)}")
             print(f"  export VSYNC_CLIENT_KEY={shlex.quote(str(cluster.key))}")
-            print("\nPress Ctrl-C to stop the node.", flush=True)
+            print(
+                f"\nPress Ctrl-C to stop the node. To discard its data, then delete {cluster.folder}.", flush=True
+            )
         while (code := node.process.poll()) is None:
             time.sleep(SIGNAL_S)
         how = f"was killed by signal {-code}" if code < 0 else f"has exited with code {code}"
@@ -316,13 +317,14 @@ def _hold_signals() -> None:
 
 
 # -- development -----------------------------------------------------------------------------------------------
-# The node of ``vsync demo --dir``: its socket, its client port and its client key are the same in every run.
+# The node of ``vsync demo --dir``: its socket, its client port, its client key and its stored data outlast a run.
 #
 # DIR/vsyncd.sock     for programs on this host
 # DIR/client.key      for remote clients; it has no operator rights
 # DIR/clients.keys    the key list
 # DIR/demo.lock       marks the directory as ours, and is locked while the command runs
-# DIR/node/           configuration, state and log; replaced at each start
+# DIR/node/           configuration, cluster key and log; replaced at each start
+# DIR/node/a/         the state directory
 
 DEFAULT_LISTEN = f"127.0.0.1:{DEFAULT_PORT}"
 _LOCK, _NODE, _SOCKET, _KEY, _KEY_LIST = "demo.lock", "node", "vsyncd.sock", "client.key", "clients.keys"
@@ -338,7 +340,7 @@ class DevelopmentCluster(LocalCluster):
         self.directory, self.key = directory, directory / _KEY
         self.listen = host_text(host, port)
         self.remote_url = f"vsync://{host_text(_LOOPBACK.get(host, host), port)}"
-        # The next run starts with an empty directory and grants immediately, so no lock may outlive this one.
+        # The user may delete the directory between two runs, and the next one cannot know that. So no lock is kept.
         super().__init__(1, folder=directory / _NODE, name="demo", timing={"keep_ms": 0})
 
     def _node(self, index: int, port: int, links: int) -> LocalNode:
@@ -361,9 +363,10 @@ def development_cluster(directory: Path, host: str, port: int) -> Iterator[Devel
             stack.enter_context(_reserved(directory))
             _check_port(host, port)
             _ensure_key(directory)
-            if (directory / _NODE).exists():
-                shutil.rmtree(directory / _NODE)
-            (directory / _NODE).mkdir(0o700)
+            (directory / _NODE).mkdir(0o700, exist_ok=True)
+            for path in (directory / _NODE).iterdir():
+                if not path.is_dir():
+                    path.unlink()
             cluster = DevelopmentCluster(directory, host, port)
         except OSError as e:
             raise ConfigError(f"{e.filename or directory} cannot be used: {e.strerror or e}") from None

@@ -3,6 +3,7 @@
 import contextlib
 import json
 import os
+import shutil
 import signal
 import socket
 import subprocess
@@ -17,6 +18,7 @@ from tests.waiting import until
 from vsync.cli import demo
 from vsync.cli.demo import development_cluster
 from vsync.ipc.remote.key_list import read_key_list
+from vsync.monitoring.health import findings
 from vsync.testing.local_cluster import die_with_parent, free_ports
 
 DEMO = [sys.executable, "-m", "vsync", "demo"]
@@ -75,6 +77,34 @@ def test_an_env_file_stays_valid_across_runs_and_no_lock_has_two_holders(
                 assert new.fence > old_fence
             with dlm.connect(ready["remote"]["VSYNC_URL"]) as again, again.lock("y", timeout=60) as held:
                 assert held.valid
+
+
+@pytest.mark.timing
+@pytest.mark.live
+@pytest.mark.long
+def test_the_data_outlasts_a_run_until_its_directory_is_deleted(tmp_path, port, words):
+    def run_until(number):
+        with running(*DEMO, *words, "--json") as command:
+            url = json.loads(command.stdout.readline())["VSYNC_URL"]
+            with (
+                dlm.connect(url) as locks,
+                vsync.connect(url) as client,
+                vsync.ReplicatedDict(client, "d") as shared,
+            ):
+                shared["starts"] = shared.get("starts", 0) + 1
+                has_run = locks.once_per("job", 86_400, id, clock=lambda: 1e9, timeout=60)
+                seen = locks.counter("n").add(timeout=60), has_run, shared["starts"]
+                assert "configuration" not in {each.check for each in findings(client.status())}
+            command.send_signal(number)
+            command.wait(30)
+        until(lambda: is_free(port), "the daemon's exit")
+        return seen
+
+    assert run_until(signal.SIGINT) == (1, True, 1)
+    assert run_until(signal.SIGKILL) == (2, False, 2)
+    assert run_until(signal.SIGINT) == (3, False, 3)
+    shutil.rmtree(tmp_path / "d/node")
+    assert run_until(signal.SIGINT) == (1, True, 1)
 
 
 @pytest.mark.timing
