@@ -14,8 +14,10 @@ from tests.lab.ring.simulator.cluster import SimCluster
 from tests.lab.ring.simulator.host import SESSION
 from tests.lab.ring.simulator.options import scaled
 from tests.manual.desk import Desk
+from tests.mutation import fails_with, reverted
 from vsync.core.core import Core
 from vsync.quorum.policy import REMOVED, MemberFlags
+from vsync.ring.engine_state import EngineState
 from vsync.ring.membership import node_lists
 from vsync.ring.membership.admission import RING_MARGIN
 from vsync.ring.state_record import StateRecord
@@ -105,6 +107,21 @@ def test_removed_nodes_behind_a_cut_act_until_they_are_told(monkeypatch: pytest.
     desk.sim.partition({1, 2}, {3})
     desk.start(1, 2)
     assert "fence" in desk.lock(1)
+    desk.sim.heal()
+    desk.sim.advance(5)
+    assert desk.acting() == {(3,)}
+    assert desk.lock(3, h=2)["code"] == "again"
+
+
+@fails_with(reverted(EngineState.__init__, "self.record.ring_seq +", "max(self.record.ring_seq, start_seq) +"))
+def test_removed_nodes_that_return_much_later_do_not_outrank_the_survivor(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Ring numbers also say which view is newer, so a node with a record must not raise its number to the clock."""
+    monkeypatch.setattr("tests.lab.ring.quorum_rules.QuorumRules._link", lambda self, primary: None)
+    desk = without_the_majority()
+    clock = desk.sim[3].view.id.seq + RING_MARGIN
+    desk.sim.core_factory = lambda *known: Core(*known[:-1], clock)
+    desk.sim.partition({1, 2}, {3})
+    desk.start(1, 2)
     desk.sim.heal()
     desk.sim.advance(5)
     assert desk.acting() == {(3,)}
