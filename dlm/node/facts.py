@@ -47,15 +47,14 @@ def doubt_text(cause: str) -> str:
 
 
 def diskless_text(replica: Replica) -> str:
-    """Say why this cluster can have no job records or counters; empty if it can."""
-    names = ", ".join(map(replica.host.config.name, replica.store.diskless))
-    return names and f"job records and counters need a state_dir on most nodes, but there is none on {names}"
+    """Say why this cluster can have no job records or counters, and what to do; empty if it can."""
+    return replica.store.diskless_text("job records and counters")
 
 
 def cluster_refusal(replica: Replica) -> BadArgument | None:
     """Return the error if nobody may use facts, because they would be, or may have been, forgotten."""
     if text := diskless_text(replica):
-        return BadArgument(f"{text}: give each node its own state_dir", code="no_state_dir")
+        return BadArgument(text, code="no_state_dir")
     if cause := replica.table.facts.doubt:
         return BadArgument(f"{doubt_text(cause)}: {ACCEPT}", code="outdated")
     return None

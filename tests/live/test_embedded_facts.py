@@ -45,22 +45,22 @@ def files_of(nodes):
 
 
 @contextlib.contextmanager
-def clients(cluster, with_disk):
+def clients(cluster, with_disk, **options):
     """Run all nodes in this process, and yield a client of each."""
     with contextlib.ExitStack() as stack:
         nodes = []
         for files in cluster.nodes:
             state = cluster.folder / files.name if files.name in with_disk else None
             with mock.patch.dict(os.environ, cluster._next_environment(files)):
-                nodes.append(stack.enter_context(vsync.Node(config=files.config, state_dir=state)))
+                nodes.append(stack.enter_context(vsync.Node(config=files.config, state_dir=state, **options)))
         for node in nodes:
             next(view for view in node.views() if view.primary and len(view.members) == len(nodes))
         yield [stack.enter_context(contextlib.closing(dlm.Client(node))) for node in nodes]
 
 
-@pytest.mark.parametrize("with_disk", ["", "a"])
-def test_if_most_nodes_have_no_state_directory_locks_work_and_facts_are_refused(with_disk):
-    with files_of(3) as cluster, clients(cluster, with_disk) as every:
+@pytest.mark.parametrize(("nodes", "with_disk"), [(3, ""), (3, "a"), (1, "")])
+def test_if_most_nodes_have_no_state_directory_locks_work_and_facts_are_refused(nodes, with_disk):
+    with files_of(nodes) as cluster, clients(cluster, with_disk) as every:
         for locks in every:
             locks.acquire("x", timeout=CALL_S).release()
             for use in (add, lambda locks: run_job(locks, job=pytest.fail)):
@@ -78,10 +78,10 @@ def test_a_minority_without_a_state_directory_shares_the_facts():
             assert (run_job(locks), add(locks)) == (False, 2)
 
 
-def test_a_single_node_without_a_state_directory_has_temporary_facts():
+def test_a_temporary_node_forgets_its_facts():
     with files_of(1) as cluster:
         for _ in range(2):
-            with clients(cluster, "") as (locks,):
+            with clients(cluster, "", temporary=True) as (locks,):
                 assert (run_job(locks), run_job(locks), add(locks), add(locks)) == (True, False, 1, 2)
 
 

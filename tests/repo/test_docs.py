@@ -38,7 +38,7 @@ def node(tmp_path, monkeypatch):
         file.write_text(CONFIG.format(port=port, timing=timing))
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("VSYNC_URL", f"unix://{tmp_path}/a.sock")
-    with vsync.Node(config=files[1], socket=tmp_path / "a.sock") as node:
+    with vsync.Node(config=files[1], socket=tmp_path / "a.sock", temporary=True) as node:
         yield node
 
 

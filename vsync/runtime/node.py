@@ -67,8 +67,10 @@ class Node:
             comes from the configuration file. With a ``ClusterConfig``, the default is ZeroMQ without a key,
             which is accepted only for a single node.
         state_dir: The directory for ring IDs, job records, counters, lockspaces and replicated states. The default
-            is the one that the configuration file names. Without either, the node stores nothing, which is suitable
-            only for tests and for a minority of the nodes.
+            is the one that the configuration file names. Without either, the node stores nothing. Unless most nodes
+            have one, locks work, but job records, counters and replicated states are refused (``no_state_dir``).
+        temporary: Let the only node of a cluster keep such data in memory, and lose it when it stops, as in a test.
+            You cannot combine this with a state directory. It has no effect in a cluster of several nodes.
         services: The services to run. The default is all services installed as ``vsync.services`` entry points.
         socket: The path of a Unix socket on which to serve other processes, if any.
         runtime_dir: The directory for the files through which those processes read their lease. The default is the
@@ -103,6 +105,7 @@ class Node:
         *,
         transport: Transport | TransportConfig | None = None,
         state_dir: str | os.PathLike[str] | None = None,
+        temporary: bool = False,
         services: Sequence[Service] | None = None,
         socket: str | os.PathLike[str] | None = None,
         runtime_dir: str | os.PathLike[str] | None = None,
@@ -145,6 +148,8 @@ class Node:
             if state_dir is None and (settings.managed or names_state_dir(config)):
                 state_dir = settings.daemon.state_dir
             self.config, chosen = settings.cluster, settings.transport
+        if temporary and state_dir is not None:
+            raise ConfigError(f"a temporary node stores nothing: omit temporary=True, or the state_dir {state_dir}")
         self._settings = LaunchSettings(
             self.config,
             transport if transport is not None else chosen,
@@ -153,6 +158,7 @@ class Node:
             Path(socket) if socket is not None else None,
             Path(runtime_dir) if runtime_dir is not None else None,
             recorder_bytes,
+            temporary,
         )
         if process and seeds is not None:  # the node is launched only after the host has joined
             check_settings(self._settings)

@@ -99,13 +99,16 @@ def all_store(view: View, key: int) -> bool:
     return len(announcements(view, key)) == len(view.entries)
 
 
-def without_disks(view: View, key: int) -> list[int]:
-    """Return the members without a state directory, if the other nodes of a cluster of several are no majority."""
+def without_disks(view: View, key: int, counts_single: bool = False) -> list[int]:
+    """Return the members without a state directory, if the other nodes are no majority.
+
+    The only node of a cluster is returned only with ``counts_single``.
+    """
     nodes = [node for node, each in announcements(view, key).items() if not each.has_disk]
     entries = view.entries.values()
-    is_several = any(entry.nodes > 1 for entry in entries)
+    counts = counts_single or any(entry.nodes > 1 for entry in entries)
     votes = sum(view.entries[node].votes for node in nodes)
-    return nodes if is_several and 2 * votes >= max(entry.expected_votes for entry in entries) else []
+    return nodes if counts and 2 * votes >= max(entry.expected_votes for entry in entries) else []
 
 
 def has_guarantee(view: View) -> bool:

@@ -69,7 +69,7 @@ class FactInstalls:
             text = f"job records, counters and lockspaces cannot be installed before you upgrade {older}"
             raise BadArgument(text, code="older_node")
         if text := diskless_text(replica):
-            raise BadArgument(f"{text}: give each node its own state_dir", code="no_state_dir")
+            raise BadArgument(text, code="no_state_dir")
         if replica.store.view is None:
             text = "nothing can be stored while a member runs no lock service: enable it there, or stop that node"
             raise BadArgument(text, code="not_supported")

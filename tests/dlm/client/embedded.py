@@ -29,8 +29,9 @@ def skip_first_grace_period(*nodes):
 
 @contextmanager
 def single_node():
-    """Run a cluster of one node, without a keep time."""
+    """Run a cluster of one temporary node, without a keep time."""
     config = replace(ALONE, timing=timers(keep=0))
-    with vsync.Node(config=config, transport=MemoryHub().transport(1), services=[service(config)]) as node:
+    transport = MemoryHub().transport(1)
+    with vsync.Node(config=config, transport=transport, services=[service(config)], temporary=True) as node:
         skip_first_grace_period(node)
         yield node

@@ -19,7 +19,8 @@ CONFIG = ClusterConfig(
 
 def start(folder: Path, config: ClusterConfig) -> vsync.Node:
     config = replace(config, timing=timers(keep=0))
-    node = vsync.Node(config=config, transport=MemoryHub().transport(1), services=[], socket=folder / "s")
+    transport = MemoryHub().transport(1)
+    node = vsync.Node(config=config, transport=transport, services=[], socket=folder / "s", temporary=True)
     node.start()
     next(v for v in node.views() if not v.transitional)
     return node

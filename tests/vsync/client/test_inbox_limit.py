@@ -20,7 +20,8 @@ MIB = 1 << 20
 
 @pytest.fixture
 def node(tmp_path):
-    with vsync.Node(config=alone(), transport=MemoryHub().transport(1), services=[], socket=tmp_path / "s") as node:
+    options = {"services": [], "socket": tmp_path / "s", "temporary": True}
+    with vsync.Node(config=alone(), transport=MemoryHub().transport(1), **options) as node:
         node.url = str(tmp_path / "s")
         yield node
 

@@ -21,7 +21,7 @@ import os, signal, sys, threading, warnings, vsync
 from vsync.types.views import Timing
 warnings.simplefilter("ignore", DeprecationWarning)
 config = vsync.ClusterConfig("t", 1, (vsync.Peer(1, "a", ("127.0.0.1:{port}",)),), {timing!r})
-node = vsync.Node(config=config, process={process})
+node = vsync.Node(config=config, process={process}, temporary=True)
 
 def in_child(work):
     if not (pid := os.fork()):

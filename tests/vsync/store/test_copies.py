@@ -109,6 +109,8 @@ def test_nodes_without_disks_are_named_if_the_others_are_no_majority():
     assert without_disks(view_of(DISKLESS, DISKLESS), KEY) == [1, 2]
     assert without_disks(view_of(copy(), DISKLESS), KEY) == []
     assert without_disks(view_of(DISKLESS, votes=(1,)), KEY) == []
+    assert without_disks(view_of(DISKLESS, votes=(1,)), KEY, counts_single=True) == [1]
+    assert without_disks(view_of(copy(), votes=(1,)), KEY, counts_single=True) == []
     assert chosen(copy(), DISKLESS, DISKLESS) == Choice(1)
 
 

@@ -16,6 +16,7 @@ class Faults(Operator):
         world, plan = self.world, self.world.plan
         for host in self.hosts:
             host.has_state_dir, host.former = host.id not in plan.diskless, plan.upgrades
+            host.is_temporary = plan.options.seed % 2 == 0
         self.start(self.hosts)
         if plan.upgrades or self.rng.random() < 0.9:  # otherwise the faults meet the first views
             self.mend()

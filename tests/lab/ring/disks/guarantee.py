@@ -77,7 +77,8 @@ class Guarantee:
         else:
             peers, nodes = next(iter(self._cluster.nodes.values())).config.peers, self._cluster.nodes
             without = sum(peer.votes for peer in peers if peer.node in nodes and not nodes[peer.node].has_state_dir)
-            has_cause = len(peers) > 1 and 2 * without >= sum(peer.votes for peer in peers)
+            is_temporary = len(peers) == 1 and nodes[peers[0].node].is_temporary
+            has_cause = not is_temporary and 2 * without >= sum(peer.votes for peer in peers)
             has_cause |= without > 0 and self.has_named_some  # then only the named nodes count
         if not has_cause:
             raise Violation(self._rule, f"no fault explains this error: {text}")

@@ -19,7 +19,7 @@ import os, sys, threading, time, dlm, vsync
 from vsync.types.views import ClusterConfig, Peer, Timing
 
 config = ClusterConfig("t", 1, (Peer(1, "a", (sys.argv[2],)),), timing=eval(sys.argv[3]))
-node = sys.argv[1] or vsync.Node(config=config).start()
+node = sys.argv[1] or vsync.Node(config=config, temporary=True).start()
 locks = dlm.Client(node)
 
 def exit_code():
