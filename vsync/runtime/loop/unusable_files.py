@@ -32,9 +32,8 @@ class UnusableFiles:
 
     def __init__(self, core: Core, files: Mapping[str, StoreFile]) -> None:
         self._core = core
-        ring = core.engine.record.last_primary.seq
         self._waiting = [
-            _Waiting(file.set_aside_at_start, store, ring)
+            _Waiting(file.set_aside_at_start, store, core.engine.record.last_primary.seq)
             for store, file in files.items()
             if file.set_aside_at_start
         ]
