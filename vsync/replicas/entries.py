@@ -6,7 +6,6 @@ import enum
 import hashlib
 from collections.abc import Callable, Iterable, Iterator, KeysView, Mapping
 from io import BytesIO
-from operator import length_hint
 from typing import Any
 
 import msgpack
@@ -86,7 +85,7 @@ class Entries:
     def estimated_size(self) -> int:
         """Return about how many bytes ``save`` would have. It takes no step in Python for each key."""
         packed = self._packed
-        return sum(map(len, packed.values())) + sum(map(length_hint, packed)) + 5 * len(packed)
+        return sum(map(len, packed.values())) + len(msgpack.packb(list(packed))) + 3 * len(packed)
 
     def change_if_unchanged(self, key: Key, expected: Any, value: Any) -> bytes | None:
         """As ``change_if``, for two values that do not fit into one write: it has a digest of this copy's value.

@@ -8,7 +8,7 @@ from tests.vsync.memory_nodes import WAIT, Nodes
 from tests.vsync.replicas.programs import listed, member_of, wait_for_checkpoint
 from vsync import MISSING, ReplicatedDict
 from vsync.replicas import admin, compaction
-from vsync.services.states import catalog, quotas
+from vsync.services.states import catalog, quotas, service
 from vsync.store.blocks import size_of
 
 SECRET = b"secret" * 200
@@ -81,6 +81,36 @@ def test_the_checkpoints_are_repeated_if_another_member_was_saving(node, name, s
         shared.clear(timeout=WAIT)
         wait_for_checkpoint(shared)
     assert (refusals, stored()) == ([], 0)
+
+
+@pytest.mark.parametrize(
+    "keys", [range(1 << 62, (1 << 62) + 1000), [f"{'鍵' * 20}{n}" for n in range(100)]], ids=["numbers", "text"]
+)
+def test_a_small_removal_causes_no_checkpoint_if_the_keys_are_most_of_the_state(node, name, keys):
+    with ReplicatedDict(node, name) as shared:
+        shared.update(dict.fromkeys(keys, True), timeout=WAIT)
+        wait_for_checkpoint(shared)
+        del shared[keys[0]]
+    assert listed(node, name)["log_size"] > 0
+
+
+@fails_with(reverted(quotas.Quotas.save_hint, "max(state.size, state.unsaved)", "stored"))
+def test_a_queue_of_constant_size_causes_only_the_regular_checkpoint(node, name, monkeypatch):
+    claim, uploads = service.StateService._request_claim, set()
+
+    def note_claim(self, request, args):
+        uploads.add(args["upload"])
+        claim(self, request, args)
+
+    with ReplicatedDict(node, name) as shared:
+        fill(shared)
+        with monkeypatch.context() as patch:
+            patch.setattr(quotas.Quotas, "is_save_due", lambda *_: False)  # the removal comes before the checkpoint
+            shared.update(dict.fromkeys(range(10), MISSING) | dict.fromkeys(range(10, 21), SECRET), timeout=WAIT)
+            wait_for_checkpoint(shared)
+        monkeypatch.setattr(service.StateService, "_request_claim", note_claim)
+        del shared[10]
+    assert len(uploads) == 1
 
 
 def empty_a_queue(node, name):

@@ -89,7 +89,9 @@ class Quotas:
             hint["save"] = True
         if shrinks and (stored := state.size + state.unsaved) >= LEAST_REMOVAL:
             is_short = bool(self._store.trouble())
-            hint |= {"save_below": min(stored // 2, LOW_ROOM) if is_short else stored // 2, "is_short": is_short}
+            # Not half of the sum: a state of constant size falls below that before each regular checkpoint.
+            below = min(stored // 2, LOW_ROOM) if is_short else max(state.size, state.unsaved) // 2
+            hint |= {"save_below": below, "is_short": is_short}
         return hint
 
     def check_pace(self, size: int) -> None:
