@@ -210,7 +210,7 @@ class _Import:
                 self._step("piece", number=count, data=piece, first=True)
                 count, extra = count + 1, extra + is_extra
             if self._save_replaced is not None and (replaced := self.follow())["exists"]:
-                self._save_replaced(_export_with(self._follower, self._name))
+                self._save_replaced(self._export_previous())
                 self._set_access(replaced.get("access"), owner, permissions)
             origin = {"since": since, "resumed": True, "imported": True}
             self._step("begin", pieces=count, extra=extra, version=content.version, **origin)
@@ -218,6 +218,13 @@ class _Import:
             with contextlib.suppress(RequestFailed):
                 self._step("abandon")
             raise
+
+    def _export_previous(self) -> Export:
+        try:
+            return _export_with(self._follower, self._name)
+        except TimeoutError as error:
+            remedy = "If no node has all of it, give it up with vsync states delete, and repeat the import"
+            raise TimeoutError(f"{self._name!r} cannot be saved, so it stays as it is: {error}. {remedy}") from None
 
     def _set_access(
         self, before: Sequence[int] | None, owner: tuple[int, int] | None, permissions: int | None

@@ -149,6 +149,21 @@ def test_a_state_that_cannot_be_saved_is_not_replaced(node, command, monkeypatch
     assert text_of(node, "log") == b"ab"
 
 
+def test_a_state_that_no_node_supplies_is_replaced_only_after_its_deletion(node, command, monkeypatch):
+    def ask(client, verb, args, timeout, *delays):
+        return patient(client, verb, args, 0 if verb == "block" else timeout, *delays)
+
+    command("export", "log", "file")
+    patient = admin.ask
+    with monkeypatch.context() as patch:
+        patch.setattr(admin, "ask", ask)
+        patch.setattr("vsync.services.states.log.Log.read_block", lambda log, key, done: done(None))
+        assert "vsync states delete" in command("import", "file", "--replace", code=1).err
+    assert text_of(node, "log") == b"ab"
+    command("delete", "log")
+    command("import", "file", "--replace")
+
+
 def test_an_export_replaces_no_pipe(node, command):
     os.mkfifo("pipe")
     command("export", "log", "pipe", code=1)
