@@ -117,9 +117,10 @@ def valid_requests():
         "piece": {"number": 1, "data": b"d", "first": False, **upload},
         "seal": {"pieces": 1, "base": 2, **upload},
         "begin": begin | upload,
+        "resume": {"seen": [[generation, 1]]},
         "ls": {"after": ""},
         "delete": {"generation": generation},
-        **{verb: {} for verb in ("sync", "resume", "discard", "accept_loss", "limits")},
+        **{verb: {} for verb in ("sync", "discard", "accept_loss", "limits")},
     }
     return [(verb, {"group": name, **args}) for verb, args in arguments.items() for name in "dn"]
 
@@ -179,6 +180,7 @@ class StateMessages(Target):
             messages.RESUME: (place, place), messages.DISCARD: (b"2",), messages.DELETE: (place, place, True),
             messages.ACCEPT: (core.states.log.catalog.whole_since,), messages.MARKS: ([("d", place)], True),
             messages.SET_LIMITS: ([("state_mb", 5)],),
+            messages.WITH_SEEN: ([(place, 2)], messages.RESUME, (place, place)),
         }  # fmt: skip
         self.seeds = [
             Message(core.view.id, 1, kind, name, fields[kind]).encode() for kind in fields for name in "dn"

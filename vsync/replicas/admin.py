@@ -27,8 +27,9 @@ def delete_state(
 ) -> bool:
     """Delete a replicated state from the nodes, so that the next program creates it again.
 
-    The calls of members that still have it open raise :exc:`~vsync.NotMember`. Deleting a name also gives up what
-    :exc:`~vsync.StateLost` has reported about it. With asyncio, pass a URL or a node to ``asyncio.to_thread``.
+    The calls of members that still have it open raise :exc:`~vsync.NotMember`. A deletion does not end a loss:
+    the name raises :exc:`~vsync.StateLost` until ``resume()``, an import or ``vsync recover``. With asyncio, pass a
+    URL or a node to ``asyncio.to_thread``.
 
     Args:
         node: A :class:`~vsync.Client`, an embedded :class:`~vsync.Node`, or what :func:`~vsync.connect` takes.
@@ -84,14 +85,15 @@ def list_states(client: Client, timeout: float) -> tuple[list[StateRow], str]:
             return rows, page["doubt"]
 
 
-class _Follower:
+class Follower:
     """Makes the requests of a member, and reads none of its events."""
 
     def __init__(self, client: Client, name: str, timeout: float) -> None:
         self._client, self._name, self._timeout = client, name, timeout
-        client.join(name, receive=False, timeout=timeout)
+        self.group = client.join(name, receive=False, timeout=timeout)
 
     def follow(self, **args: Any) -> Answer:
+        """Return a plan."""
         answer: Answer = ask(
             self._client, "follow", {"group": self._name, "writer": b"admin", **args}, self._timeout
         )
@@ -114,10 +116,10 @@ class Export(NamedTuple):
 
 def export_state(client: Client, name: str, timeout: float) -> Export:
     """Fetch a state from the nodes, while its members may continue to write."""
-    return _export_with(_Follower(client, name, timeout), name)
+    return _export_with(Follower(client, name, timeout), name)
 
 
-def _export_with(follower: _Follower, name: str) -> Export:
+def _export_with(follower: Follower, name: str) -> Export:
     blocks: dict[bytes, bytes] = {}
     while True:
         try:
@@ -127,7 +129,7 @@ def _export_with(follower: _Follower, name: str) -> Export:
                 raise
 
 
-def _export(follower: _Follower, name: str, blocks: dict[bytes, bytes]) -> Export:
+def _export(follower: Follower, name: str, blocks: dict[bytes, bytes]) -> Export:
     def fetch(key: bytes) -> bytes:
         return blocks.get(key) or blocks.setdefault(key, follower.ask("block", key=key)["data"])
 
@@ -173,7 +175,7 @@ def import_state(client: Client, path: str, options: ImportOptions, timeout: flo
     if file is None or file.position is None:
         raise SnapshotError(f"{path} has no state: it is corrupt, is no snapshot, or was never saved")
     name = file.name if options.name is None else options.name
-    upload = _Import(_Follower(client, name, timeout), name, options.save_replaced)
+    upload = Import(Follower(client, name, timeout), name, options.save_replaced)
     answer, note = upload.follow(), ""
     owner, permissions = (None, None) if file.access is None else (file.access[:2], file.access[2])
     if not answer.get("may_set_owner"):
@@ -184,36 +186,42 @@ def import_state(client: Client, path: str, options: ImportOptions, timeout: flo
         if owner is not None and owner != (os.geteuid(), os.getegid()):
             note = f"The file's owner is {owner[0]}:{owner[1]}. An operator can restore that with vsync states set."
         owner, permissions = None, None if answer["exists"] else permissions
-    upload.run(Imported.of(path, file), answer["since"], options.owner or owner, options.permissions or permissions)
+    content, origin = Imported.of(path, file), {"since": answer["since"]}
+    contents, owner = Contents(content.state, content.queued), options.owner or owner
+    upload.run(contents, origin | {"version": content.version}, owner, options.permissions or permissions)
     return name, note
 
 
-class _Import:
+class Import:
     """Programs see the previous state, or none, until the last step begins the new generation."""
 
-    def __init__(self, follower: _Follower, name: str, save_replaced: Callable[[Export], None] | None) -> None:
+    def __init__(self, follower: Follower, name: str, save_replaced: Callable[[Export], None] | None) -> None:
         self._follower, self._name, self._save_replaced = follower, name, save_replaced
         self._upload = os.urandom(8)
 
     def follow(self) -> Answer:
+        """Return a plan, unless the state is one that must not be replaced."""
         answer = self._follower.follow()
         if answer["exists"] and self._save_replaced is None:
             remedy = "add --replace, which first saves it to a file, or choose another name"
             raise RequestFailed("exists", f"the state {self._name!r} exists; {remedy}")
         return answer
 
-    def run(self, content: Imported, since: Place, owner: tuple[int, int] | None, permissions: int | None) -> None:
+    def run(
+        self, contents: Contents, origin: Answer, owner: tuple[int, int] | None, permissions: int | None
+    ) -> None:
+        """``origin`` has further arguments of ``begin``."""
         count = extra = 0
         try:
             self._step("claim", permissions=permissions, **{"owner": owner} if owner else {})
-            for piece, is_extra in pieces_of(Contents(content.state, content.queued)):
+            for piece, is_extra in pieces_of(contents):
                 self._step("piece", number=count, data=piece, first=True)
                 count, extra = count + 1, extra + is_extra
-            if self._save_replaced is not None and (replaced := self.follow())["exists"]:
-                self._save_replaced(self._export_previous())
-                self._set_access(replaced.get("access"), owner, permissions)
-            origin = {"since": since, "resumed": True, "imported": True}
-            self._step("begin", pieces=count, extra=extra, version=content.version, **origin)
+            if (replaced := self.follow())["exists"]:
+                if self._save_replaced is not None:
+                    self._save_replaced(self._export_previous())
+                self.set_access(replaced.get("access"), owner, permissions)
+            self._step("begin", pieces=count, extra=extra, resumed=True, imported=True, **origin)
         except RequestFailed:  # after other errors the session closes, which releases the claim too
             with contextlib.suppress(RequestFailed):
                 self._step("abandon")
@@ -226,7 +234,7 @@ class _Import:
             remedy = "If no node has all of it, give it up with vsync states delete, and repeat the import"
             raise TimeoutError(f"{self._name!r} cannot be saved, so it stays as it is: {error}. {remedy}") from None
 
-    def _set_access(
+    def set_access(
         self, before: Sequence[int] | None, owner: tuple[int, int] | None, permissions: int | None
     ) -> None:
         """This comes first, so that nobody can read the new data under the old permissions."""

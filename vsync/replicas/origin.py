@@ -6,7 +6,7 @@ All else needs ``resume``, because nothing proves that a snapshot file or a memb
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 from vsync.replicas.importing import Imported, Source, order_of
@@ -19,11 +19,14 @@ RESUME = "resume"  #: asks the member with the best file to resume
 _FILE = "a snapshot file shows that the state has existed, but it has not been imported"
 _BEHIND = "the nodes lack writes that this member has seen"
 _LOST = (
-    "confirmed writes to {!r} may be missing, because {}. Call resume() to continue from the best available copy"
+    "confirmed writes to {!r} may be missing, because {}. Run vsync recover, or call resume() to continue from "
+    "the best copy of the nodes and the connected members"
 )
-_CREATED_AGAIN = (
-    "the nodes have lost {!r}, and another program has created it again. This member keeps its old copy. To use "
-    "the new state, open it again. To store the old copy instead, delete the new state and call resume()"
+_CREATED_AGAIN = "the nodes have lost {!r}, and another program has created it again"
+_UNSEEN = "{!r} was recovered without some writes that this member has"
+_KEEPS = (
+    ". This member keeps its old copy. To use the new state, open it again. To store the old copy instead, delete "
+    "the new state and call resume()"
 )
 
 
@@ -52,6 +55,14 @@ def is_created_again(known: Place | None, answer: Answer) -> bool:
     return known is not None and _is_gone(known, answer) and answer["exists"] and not answer["lost"]
 
 
+def is_unseen(known: Place | None, own: Reach | None, answer: Answer) -> bool:
+    """True if a loss has ended without anybody having seen a copy that reaches as far as the member's ``own``."""
+    if own is None or own[0] != known or answer.get("seen") is None or not answer["exists"] or answer["lost"]:
+        return False
+    is_from_before = own[0] != tuple(answer["generation"]) and own[0][0] < answer["whole_since"]
+    return is_from_before and not any(tuple(place) == own[0] and own[1] <= last for place, last in answer["seen"])
+
+
 def _is_gone(known: Place, answer: Answer) -> bool:
     return not answer["exists"] or (tuple(answer["generation"]) != known and not answer["is_resumed"])
 
@@ -61,13 +72,24 @@ class Origin:
 
     def __init__(self, link: Link, source: Source | None) -> None:
         self.offers = Offers(link)
+        #: If an operator has chosen this member's copy: the copies that the recovery has seen.
+        self.chosen_among: Sequence[Reach] | None = None
         self._link, self._source = link, source
+
+    def forget(self) -> None:
+        """A view has begun."""
+        self.offers.clear()
+        self.chosen_among = None
+
+    def refuse_unseen(self) -> Step:
+        """Return the step of a member for which ``is_unseen`` holds. Only a person can choose between the two."""
+        return Step(lost=_UNSEEN.format(self._link.group.name) + _KEEPS)
 
     def decide(self, answer: Answer, known: Place | None, own: Reach | None, resumes: bool) -> Step:
         """``known``: the generation that the member has followed. ``own``: its copy, if it could save one."""
         source, peers, name = self._source, self._link.peers.values(), self._link.group.name
         if is_created_again(known, answer):  # each has writes that the other lacks, so only a person can choose
-            return Step(lost=_CREATED_AGAIN.format(name))
+            return Step(lost=_CREATED_AGAIN.format(name) + _KEEPS)
         if source is not None:
             source.scan()
         if not answer["exists"] and known is None:
@@ -76,6 +98,8 @@ class Origin:
                 return Step(own=True)
         if answer["uploading"]:
             return Step(waits="another member is still storing the state")
+        if self.chosen_among is not None and own is not None:
+            return Step(own=True)
         if resumes:
             return self._resume(answer, known, own)
         return Step(lost=_LOST.format(name, LOSSES.get(answer["lost"], _BEHIND if known else _FILE)))

@@ -6,7 +6,7 @@ sees any of it.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any, NamedTuple
 
 import msgpack
@@ -22,7 +22,7 @@ class Contents(NamedTuple):
     """What a checkpoint has."""
 
     state: bytes | Iterable[bytes]
-    queued: Sequence[bytes] = ()  #: writes that each member applies after ``load``
+    queued: Iterable[bytes] = ()  #: writes that each member applies after ``load``
 
 
 class Upload:

@@ -179,6 +179,73 @@ def test_a_member_keeps_its_copy_if_another_program_creates_the_lost_state_again
     assert (result(world, member, "resume"), member.copy.numbers) == ("ok", seen)
 
 
+def command(world, host, verb):
+    call = world.command(host, verb)
+    assert world.wait(10, lambda: call.outcome == "ok")
+
+
+def lose_newest_writes(operator):
+    """Return a member with the writes of the remaining disk, and one with a further write."""
+    world, (a, b, c) = operator.world, operator.hosts
+    behind, ahead = (world.program_at(host, is_new=True) for host in (c, a))
+    assert result(world, behind, "write") == "ok"
+    assert world.wait(2, world.have_disks_all_rows)
+    for program in [each for each in world.programs if each not in (behind, ahead)]:
+        program.kill()
+    c.crash()
+    assert result(world, ahead, "write") == "ok"
+    for host in (a, b):
+        host.crash()
+        host.lose_copies()
+    operator.guarantee.copy_lost()
+    operator.start(operator.hosts)
+    assert [result(world, each, "read") for each in (behind, ahead)] == ["StateLost"] * 2
+    return behind, ahead
+
+
+@fails_with(
+    reverted(origin.is_unseen, "own[1] <= last", "True"),
+    reverted(Catalog._with_seen, "stored.get(each, ())", "()"),
+)
+def test_a_member_keeps_its_copy_only_if_that_has_writes_which_the_recovery_has_not_seen(begin):
+    operator, _, b, _ = begin()
+    world, (behind, ahead) = operator.world, lose_newest_writes(operator)
+    kept = list(ahead.copy.numbers)
+    command(world, b, "accept_loss")
+    assert result(world, behind, "write") == "ok"
+    assert [result(world, ahead, verb) for verb in ("read", "resume")] == ["StateLost"] * 2
+    assert ahead.copy.numbers == kept
+
+
+@fails_with(reverted(Catalog._with_seen, ", *copies)", ",)"))
+def test_members_follow_the_copy_that_a_recovery_has_chosen(begin, monkeypatch):
+    operator, _, b, _ = begin()
+    world, (behind, ahead) = operator.world, lose_newest_writes(operator)
+    chosen, choice = list(behind.copy.numbers), world.rng.choice
+    with monkeypatch.context() as patch:
+        patch.setattr(world.rng, "choice", lambda items: items[0] if type(items[0]) is tuple else choice(items))
+        command(world, b, "recover")
+    assert [result(world, each, "read") for each in (behind, ahead)] == ["ok"] * 2
+    assert ahead.copy.numbers == chosen
+
+
+@fails_with(reverted(service.StateService._records_seen, "not older_members(self.log.view, RECORDS_SEEN)", "True"))
+def test_a_loss_ends_without_a_new_message_beside_a_node_of_the_last_release(begin):
+    operator, a, b, _ = begin(is_former=True)
+    world, (behind, _) = operator.world, lose_newest_writes(operator)
+    command(world, b, "accept_loss")
+    assert (result(world, behind, "write"), a.core.states.log.catalog.seen) == ("ok", {})
+
+
+@fails_with(reverted(service.StateService._request_delete, "NOWHERE if is_lost and", "NOWHERE if False and"))
+def test_a_lost_state_that_is_deleted_stays_lost(begin):
+    operator, a, b, _ = begin()
+    for member in lose_newest_writes(operator):
+        member.kill()
+    command(operator.world, b, "delete")
+    assert [outcome(operator, a, verb) for verb in ("read", "resume", "write")] == ["StateLost", "ok", "ok"]
+
+
 @fails_with(reverted(service.StateService._unavailable_checkpoint, "return newest if", "return b'' if"))
 def test_the_older_checkpoint_replaces_one_that_is_corrupt_on_all_disks(begin):
     operator, a, b, _ = begin(BLOCKS | {"vsync.services.states.quotas.LEAST_LOG": 1})

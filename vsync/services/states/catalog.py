@@ -9,6 +9,10 @@ not continue. The rows::
     "b" KEY         a block: the name of its state, its owner, and its place among that owner's blocks
     "p" NAME        a ``Past``
     "l"             the ``SharedLimits``, if an operator has set any
+    "v" NAME        the copies from before a loss that were seen when it ended
+
+Release 0.7.0 ignores the last kind, and does not pass it on. No other row depends on it, and without it a member
+only keeps a copy that it could have given up.
 """
 
 from __future__ import annotations
@@ -22,7 +26,7 @@ from vsync.errors import RequestFailed
 from vsync.helpers.shapes import COUNT, unpacked
 from vsync.services.groups.access import Access
 from vsync.services.states.limits import SharedLimits
-from vsync.services.states.messages import NOWHERE, PLACE, Message, Place
+from vsync.services.states.messages import ACCEPT, NOWHERE, PLACE, REACHES, Message, Place
 from vsync.services.states.state import LOG, Checkpoint, State
 from vsync.store.blocks import KEY_BYTES, key_of
 
@@ -30,8 +34,9 @@ from vsync.store.blocks import KEY_BYTES, key_of
 TAIL_BYTES = 16 << 10  #: The tail is part of a row that each write replaces, so a longer one becomes a block.
 WRITERS_KEPT = 256
 PASTS_KEPT = 10_000
+SEEN_KEPT = 16  #: generations of one state
 
-KINDS = GLOBAL, STATE, BLOCK, PAST, LIMITS = b"g", b"s", b"b", b"p", b"l"
+KINDS = GLOBAL, STATE, BLOCK, PAST, LIMITS, SEEN = b"g", b"s", b"b", b"p", b"l", b"v"
 #: Reasons for doubt, beside those of ``vsync.store.copies``.
 USED, TOO_MANY_USED = "used", "too_many_used"
 
@@ -62,6 +67,7 @@ class Catalog:
         self.rows = {key: row for key, row in rows.items() if key[:1] in KINDS}
         self.states: dict[str, State] = {}
         self.pasts: dict[str, Past] = {}
+        self.seen: dict[str, dict[Place, int]] = {}  #: by name and generation: the last entry
         self.whole_since = 0  #: the sequence number of the ring in which the store has begun, or had its last loss
         self.doubt = ""  #: why a name that is not here may still have had a state
         self.limits: SharedLimits | None = None
@@ -74,6 +80,7 @@ class Catalog:
         self._handlers: Sequence[Callable[..., Change]] = (
             self._write, self._verdict, self._claim, self._piece, self._seal, self._begin, self._resume,
             self._discard, self._delete, self._accept, self._marks, self._set_access, self._set_limits,
+            self._with_seen,
         )  # fmt: skip
         self._parse()
 
@@ -87,6 +94,8 @@ class Catalog:
                 self.pasts[rest.decode()] = Past(*unpacked(row, (PLACE, PLACE)))
             elif kind == LIMITS:
                 self.limits = SharedLimits.decode(row)
+            elif kind == SEEN:
+                self.seen[rest.decode()] = dict(unpacked(row, REACHES))
             elif kind == BLOCK:
                 blocks.append((*unpacked(row, (str, bytes, COUNT)), rest))
             else:
@@ -321,6 +330,8 @@ class Catalog:
         if state is not None:
             self._remove_all_blocks(self.states.pop(name))
             self._touch(name)
+        if self.seen.pop(name, None) is not None:
+            self._set(SEEN + name.encode(), None)
         if has_past or self.doubt or name in self.pasts:
             self._clear(name, since)
         return Change({"existed": generation != NOWHERE}, reset=[name])
@@ -349,6 +360,20 @@ class Catalog:
         had_loss = bool(doubted or self.doubt)
         self._set_global(whole_since, "")
         return Change({"had_loss": had_loss}, reset=doubted)
+
+    def _with_seen(self, name: str, copies: Sequence[tuple[Place, int]], kind: int, fields: Any) -> Change:
+        """Apply a message that begins generations. Its sender has seen the stored states, and these copies."""
+        names = list(self.states) if kind == ACCEPT else [name]
+        stored = {each: [(state.generation, state.index)] for each in names if (state := self.existing(each))}
+        change = self._handlers[kind](name, *fields)
+        for each in change.reset:
+            seen = dict(self.seen.get(each, {}))
+            for generation, index in (*stored.get(each, ()), *copies):
+                if generation[0] < self.whole_since:
+                    seen[generation] = max(index, seen.get(generation, 0))
+            self.seen[each] = dict(newest := sorted(seen.items())[-SEEN_KEPT:])
+            self._set(SEEN + each.encode(), msgpack.packb(newest))
+        return change
 
     # -- the past of names
 

@@ -16,12 +16,13 @@ from vsync.services.states.limits import VALUES
 TAG = 0
 WRITE, VERDICT, CLAIM, PIECE, SEAL, BEGIN, RESUME, DISCARD, DELETE, ACCEPT, MARKS = range(11)
 #: A node of 0.7.0 would skip these kinds, and its catalog would differ. So no member of the view may be one.
-SET_ACCESS, SET_LIMITS = 11, 12
+SET_ACCESS, SET_LIMITS, WITH_SEEN = 11, 12, 13
 
 Place = tuple[int, int, int]  #: the id of a ring, and a position in it
 NOWHERE: Place = (0, 0, 0)
 PLACE = (COUNT, COUNT, COUNT)
 ACCESS = (COUNT, COUNT, range(0o1000))
+REACHES = [(PLACE, COUNT)]  #: copies of a state, each as its generation and its last entry
 
 
 def is_list_of_bytes(value: Any) -> bool:
@@ -44,6 +45,7 @@ _FIELDS = {
     MARKS: ([(str, PLACE)], bool),
     SET_ACCESS: (PLACE, ACCESS),
     SET_LIMITS: (VALUES,),
+    WITH_SEEN: (REACHES, lambda kind: type(kind) is int and kind in (BEGIN, RESUME, ACCEPT), tuple),
 }
 _HEAD = (PAIR, COUNT, range(len(_FIELDS)), str, tuple)
 
@@ -69,4 +71,8 @@ class Message(NamedTuple):
             row = msgpack.unpackb(memoryview(payload)[1:], use_list=False)
         except Exception:  # noqa: BLE001 - whatever a peer's bytes do to the decoder
             return None
-        return cls(*row) if fits(row, _HEAD) and fits(row[4], _FIELDS[row[2]]) else None
+        return cls(*row) if fits(row, _HEAD) and _are_fields(row[2], row[4]) else None
+
+
+def _are_fields(kind: int, fields: tuple[Any, ...]) -> bool:
+    return fits(fields, _FIELDS[kind]) and (kind != WITH_SEEN or _are_fields(fields[1], fields[2]))

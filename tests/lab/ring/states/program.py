@@ -9,6 +9,8 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
+import msgpack
+
 from tests.lab.ring.states.connection import RETRY, Connection, SimRedial
 from tests.lab.ring.states.copy import PLAIN, DictionaryCopy, ListCopy, Rejected
 from tests.lab.ring.states.ledger import Ledger
@@ -19,6 +21,7 @@ from vsync.errors import Diverged, NotConnected, NotMember, RequestFailed, Resul
 from vsync.ipc.reply import Reply
 from vsync.replicas.driver.flows import Driver
 from vsync.replicas.driver.steps import Options
+from vsync.replicas.offers import STORE
 from vsync.testing.evs_views import Violation
 
 if TYPE_CHECKING:
@@ -178,6 +181,27 @@ class Program:
             or (code == "no_space" and world.has_had_full_disks)
         ):
             raise Violation("STATE-ERROR", f"{self} gets {error!r}") from error
+
+    async def recover(self) -> str:
+        """Like ``vsync recover``, see the copies of the connected members, and let one of them store its own."""
+        name, outcome = self.ledger.name, "no member"
+        members = [
+            each.driver.calls.member for each in self.world.programs if each.ledger is self.ledger and each.driver
+        ]
+        copies = [(reach, each) for each in members if each.state == "lost" and (reach := each.feed.reach)]
+        if copies and (session := self.dial()) is not None:
+            me = self.world.rng.choice(copies)[1].link.group.me
+            hint = msgpack.packb((STORE, (me.node, me.session), [reach for reach, _ in copies]))
+            group = session.groups.new_group(Membership, name, False)
+            reply = await self._ask(session, "group", *session.groups.join(group, None, None))
+            if reply.error is None:
+                self.ledger.permits += 1
+                reply = await self._ask(session, "group", "send", {"group": name, "data": hint, "order": "agreed"})
+                await self.runtime.sleep(5 * RETRY)
+            outcome = "ok" if reply.error is None else "NotConnected"
+        self.world.say(f"{self}: recover {name}: {outcome}")
+        self.world.cluster.scheduler.after(0, self.kill)
+        return outcome
 
     async def command(self, verb: str) -> str:
         """Give an administrative command. Like the real ones, repeat the request while the node says so."""

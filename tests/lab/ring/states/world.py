@@ -182,7 +182,7 @@ class World(Stage):
         """Start a command."""
         program = self.program_at(host, is_new=True)
         program.is_closing = True
-        return self._start(program, verb, program.command(verb))
+        return self._start(program, verb, program.recover() if verb == "recover" else program.command(verb))
 
     def _start(self, program: Program, verb: str, flow: Coroutine[Any, Any, str]) -> Call:
         call = Call(f"{verb} {program.ledger.name}")
@@ -257,7 +257,7 @@ class World(Stage):
         """Decide about a loss that a program has reported."""
         if self.guarantee.is_reported and self._chore not in self.calls:
             self.guarantee.is_reported = False
-            verb = self.rng.choice(["resume", "resume", "resume", "accept_loss", "delete"])
+            verb = self.rng.choice(["resume", "resume", "recover", "accept_loss", "delete"])
             if verb != "resume":
                 self._chore = self.command(desk, verb)
             for kind in self.plan.kinds if verb == "resume" else ():
