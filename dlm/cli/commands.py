@@ -43,7 +43,6 @@ from vsync.helpers.text_table import any_text, say
 NO_QUORUM, UNREACHABLE = 3, 4
 
 _ELSEWHERE = {
-    "accept-loss": "dlm.cli.facts:accept_loss",
     "break": "dlm.cli.break_lock:break_lock",
     "ctdb-mutex": "dlm.cli.ctdb_mutex:ctdb_mutex",
     "delete-counter": "dlm.cli.facts:delete_counter",

@@ -1,4 +1,4 @@
-"""The commands about job records and counters: ``dlm reset-once``, ``delete-counter`` and ``accept-loss``."""
+"""The commands about job records and counters: ``dlm reset-once`` and ``delete-counter``."""
 
 from __future__ import annotations
 
@@ -8,8 +8,6 @@ import click
 
 import dlm
 from dlm.cli.output import in_space
-from dlm.client.session.flows import run
-from dlm.recipes import pins
 from vsync.helpers.habits import url_option
 from vsync.helpers.text_table import say
 
@@ -52,20 +50,4 @@ def delete_counter(url: str | None, name: str, space_name: str) -> int:
             say(f"dlm: there is no counter {name!r}", err=True)
             return 1
     say(f"counter {name!r} is deleted")
-    return 0
-
-
-@click.command("accept-loss")
-@url_option
-def accept_loss(url: str | None) -> int:
-    """Use the job records, counters and lockspaces as they are, although some may be old or missing.
-
-    After a restore, or when most nodes have lost their disks, programs get the error "outdated" until an operator
-    runs this command. A job may then run again in the same period, and a counter may repeat numbers.
-
-    The exit code is 0 also if there was nothing to accept.
-    """
-    with closing(dlm.connect(url, name="dlm")) as locks:
-        had_loss = run(locks._attempt(pins.accept_loss))
-    say("the loss is accepted; jobs and counters work again" if had_loss else "there is no loss to accept")
     return 0

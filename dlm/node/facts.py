@@ -30,7 +30,7 @@ from vsync.store.copies import DISKS_LOST, NOT_BINDING, OVERRIDDEN, Stamp
 #: Of one user in the whole cluster. Operators have no limit.
 QUOTAS = {Purpose.JOB: 1000, Purpose.COUNTER: 100_000, Purpose.GROUP: 100_000}
 NO_QUOTA = 1 << 62
-ACCEPT = "check the jobs and counters, then run dlm accept-loss"
+ACCEPT = "an operator must check them with vsync recover"
 
 _CAUSES = {
     DISKS_LOST: "most nodes have lost their stored copies",

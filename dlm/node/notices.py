@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 KEEP_LEASES = 4  #: a move needs two for the silence of the former node, one for the grace period, and some spare
 LEASES, OPTIONS, AGENTS = EVENTS = "dlm.leases_differ", "dlm.options_differ", "dlm.no_fence_agent"
-_ACCEPT = "dlm accept-loss"
+_ACCEPT = "vsync recover"
 _REMEDIES = {
     "leases_differ": "set the same lease_ms in all configuration files, and restart the nodes one at a time",
     "no_fence_agent": "add [dlm.fencing.NODE] to the configuration files, and restart the nodes one at a time",

@@ -58,17 +58,6 @@ async def confirm(session: Session, limit: Deadline) -> None:
         await sleep(session, next(pause))
 
 
-async def accept_loss(session: Session) -> bool:
-    """Let the facts count as they are, and return whether any were in doubt. Only operators may."""
-    had_loss, pause = False, pauses()
-    while True:
-        accepted = (await session.call("accept_loss", {}, b"", Deadline(TRY_PATIENCE_S)))["accepted"]
-        had_loss = had_loss or accepted is not None
-        if accepted is not False:
-            return had_loss
-        await sleep(session, next(pause))
-
-
 async def set_pin(held: LockHandle, on: bool, deadline: Deadline, *, only_asks: bool = False) -> None:
     """Repeat the request until it has taken effect, or until the lock is lost. A kept lock may move meanwhile.
 

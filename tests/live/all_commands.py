@@ -32,7 +32,7 @@ OTHERS = [
     "vsync record replay @",
     "vsync clients add @ --user @ -c @", "vsync clients ls -c @", "vsync clients revoke @ -c @",
     "dlm break @", "dlm reset-once @", "vsync drain --undo", "dlm ctdb-mutex @ --url @",
-    "dlm delete-counter @", "dlm accept-loss",
+    "dlm delete-counter @",
     "dlm run --@ a --", "vsync config diff", "vsync keys show", "vsync keys reload",
     "vsync init --dir @", "vsync join @ --dir @", "vsync invite --replace @", "vsync adopt", "vsync keys rotate",
     "vsync view", "vsync view set @ --off @", "vsync backup @", "vsync restore @ --dir @",
@@ -41,7 +41,7 @@ OTHERS = [
     "vsync autopilot show", "vsync autopilot set --secret-file @", "vsync autopilot revoke",
     "vsync states export @ @.state", "vsync states import @", "vsync states discard @", "vsync states delete @",
     "vsync states set @ --mode 660",
-    "vsync states accept-loss",
+    "vsync recover --yes", "vsync recover --from @ --use @ --state @ --counter @ --set-counter @=1 --dry-run",
 ]  # fmt: skip
 
 

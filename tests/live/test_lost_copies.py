@@ -111,13 +111,13 @@ def test_after_the_loss_of_most_copies_locks_continue_and_facts_wait_for_an_oper
         works(cluster)
         with client(cluster, "a") as locks:
             for use in (add, run_job, lambda locks: run_job(locks, "new"), lambda locks: locks.create_space("new")):
-                with pytest.raises(dlm.DLMError, match="dlm accept-loss"):
+                with pytest.raises(dlm.DLMError, match="vsync recover"):
                     use(locks)
         until(lambda: all(is_stored(cluster, node) for node in "abc"), "three copies")
         crash(cluster, "abc")
         start(cluster, "abc")
     works(cluster)
-    done = run("dlm", "accept-loss", "--url", cluster["b"].url, seconds=CALL_S)
+    done = run("vsync", "recover", "--yes", "--url", cluster["b"].url, seconds=CALL_S)
     assert done.returncode == 0, done.stderr
     with client(cluster, "a") as locks:
         assert (run_job(locks), add(locks)) == (False, 2)

@@ -126,11 +126,10 @@ def test_a_run_that_outlasts_its_period_is_reported(cluster, hosts):
     assert (code, "outlasted its period" in output) == (75, True)
 
 
-def test_the_commands_delete_a_counter_and_accept_a_loss(cluster):
+def test_the_command_deletes_a_counter(cluster):
     with cluster.connect() as locks:
         assert locks.counter("pages").add(5) == 5
         assert [command("dlm", "delete-counter", "pages").returncode for _ in range(2)] == [0, 1]
-        assert command("dlm", "accept-loss").returncode == 0
         assert locks.counter("pages").add() == 1
 
 

@@ -87,9 +87,9 @@ def healthy(machines):
     def remaining():
         """The same checks in this process, which saves a start of Python for each machine."""
         rows = [row for each in machines for row in health.findings(each.status()) if row.code not in PAST]
-        for code, command in ("facts_outdated", "dlm accept-loss"), ("states_outdated", "vsync states accept-loss"):
-            if any(row.code == code for row in rows) and _DISASTER.search("\n".join(last.rig.transcript)):
-                last.run(command, typed="y\n")
+        is_lost = any(row.code in ("facts_outdated", "states_outdated") for row in rows)
+        if is_lost and _DISASTER.search("\n".join(last.rig.transcript)):
+            last.run("vsync recover", typed="y\n")
         return rows
 
     assert eventually(lambda: not remaining() and not findings(last), PATIENCE_S), remaining()

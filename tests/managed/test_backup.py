@@ -7,7 +7,6 @@ import signal
 import ssl
 import stat
 import subprocess
-import sys
 from dataclasses import replace
 
 import msgpack
@@ -17,7 +16,9 @@ import dlm
 import vsync
 from tests.managed.hosts import VSYNC, Hosts
 from tests.vsync.backup.files import read_backup
+from tests.vsync.recovery.procedures import commands_of
 from tests.waiting import until
+from vsync.backup.file import open_backup
 from vsync.cluster.keystore.contents import MAX_BYTES, Client
 from vsync.ipc.framing import MAX_IPC_FRAME
 from vsync.ipc.remote.key_changes import certificate_of, new_pem
@@ -194,7 +195,7 @@ def test_a_node_without_a_quorum_saves_a_backup_that_restores_the_cluster(hosts)
     assert json.loads(hosts("a", "backup", "saved", "--json"))["own_copy"]
     lose_disk(hosts, "a")
     restore(hosts, "a")
-    hosts("a", "states", "accept-loss")
+    hosts("a", "recover", "--yes")
     with vsync.connect(hosts.url("a")) as client, vsync.ReplicatedDict(client, "shared") as shared:
         assert shared["key"] == "value"
 
@@ -228,7 +229,7 @@ def test_the_answer_of_a_cluster_survives_a_restore_and_a_join(hosts, answer):
     assert "BACKUP 3-" in (hosts.folder / "saved").read_text()
     lose_disk(hosts, "a")
     hosts("b", "join", restore(hosts, "a")["invitations"][0]["text"])
-    subprocess.run([sys.executable, "-P", "-m", "dlm", "accept-loss", "--url", hosts.url("a")], check=True)
+    hosts("a", "recover", "--yes")
     with dlm.connect(hosts.url("b"), space="later") as locks:
         assert {space.name: space.answer for space in locks.spaces()} == {"default": answer, "later": answer}
 
@@ -261,3 +262,17 @@ def test_a_key_store_that_is_almost_full_has_a_backup(hosts):
     assert (hosts.folder / "again").stat().st_size > MAX_IPC_FRAME
     again = read_backup(hosts.folder / "again")
     assert (again.clients, again.node_pem) == (full.clients, full.node_pem)
+
+
+def test_the_procedure_of_a_restore_works_as_printed(hosts):
+    hosts.init()
+    with vsync.connect(hosts.url("a")) as client, vsync.ReplicatedDict(client, "shared") as shared:
+        shared["key"] = "value"
+    hosts("a", "backup", "cluster.backup")
+    lose_disk(hosts, "a")
+    for words in commands_of("Restore", "restore"):
+        hosts("a", *words, *["--yes"] * (words[0] != "backup"))
+    with vsync.connect(hosts.url("a")) as client, vsync.ReplicatedDict(client, "shared") as shared:
+        assert shared["key"] == "value"
+    with open_backup(hosts.folder / "recovered.backup") as saved:
+        assert not saved.own_copy

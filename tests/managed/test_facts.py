@@ -3,8 +3,6 @@
 import json
 import shutil
 import signal
-import subprocess
-import sys
 from dataclasses import replace
 
 import pytest
@@ -54,7 +52,7 @@ def restore_and_accept(hosts):
     lose_disk(hosts, "a")
     done = hosts.attempt("a", "restore", "saved", "--yes")
     assert done.returncode == 0, done.stderr
-    assert "dlm accept-loss" in done.stderr
+    assert "vsync recover" in done.stderr
     with dlm.connect(url) as locks:
         locks.acquire("ordinary", timeout=WAIT).release()
     for use in (add, runs):
@@ -64,7 +62,7 @@ def restore_and_accept(hosts):
     assert "facts_outdated" in [
         row["code"] for row in json.loads(hosts.attempt("a", "check", "--json").stdout)["findings"]
     ]
-    subprocess.run([sys.executable, "-P", "-m", "dlm", "accept-loss", "--url", url], check=True)
+    hosts("a", "recover", "--yes")
 
 
 def test_a_restore_has_the_facts_of_the_backup_once_they_are_accepted(hosts):

@@ -73,7 +73,7 @@ def test_after_a_restore_every_name_is_lost_until_the_operator_accepts_that(host
     lose_disk(hosts, "a")
     done = hosts.attempt("a", "restore", "saved", "--yes")
     assert done.returncode == 0, done.stderr
-    assert "vsync states accept-loss" in done.stderr
+    assert "vsync recover" in done.stderr
     for name in ("exported", "saved", "new"):
         with pytest.raises(vsync.StateLost):
             read(url, name)
@@ -81,7 +81,7 @@ def test_after_a_restore_every_name_is_lost_until_the_operator_accepts_that(host
         assert client.settings()["settings"]["states.state_mb"] == 512
     assert "states_outdated" in codes(hosts, "a")
     assert run(["states", "import", str(hosts.folder / "export"), "--replace", "--url", url]) == 0
-    assert run(["states", "accept-loss", "--url", url]) == 0
+    assert run(["recover", "--yes", "--url", url]) == 0
     assert read(url, "exported") == {"key": LARGE, "later": LARGE}
     assert (read(url, "saved"), read(url, "new")) == ({"key": LARGE}, {})
     assert "states_outdated" not in codes(hosts, "a")

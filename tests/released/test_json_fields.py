@@ -15,7 +15,7 @@ import pytest
 import dlm
 import vsync
 from tests.managed.hosts import Hosts
-from tests.released.announced import check
+from tests.released.announced import ANNOUNCED, check
 from tests.released.cluster import LAST, LIMIT_S
 from tests.waiting import until
 
@@ -60,6 +60,8 @@ def test_the_fields(today):
     breaks = []
 
     def run(command):
+        if command in ANNOUNCED:  # it is gone
+            return
         program, *words = (hosts.address("a") if word == "A" else word for word in command.split())
         options = {"cwd": hosts.folder, "env": today.env | {"VSYNC_URL": hosts.url("a")}, "timeout": 2 * LIMIT_S}
         done = subprocess.run(

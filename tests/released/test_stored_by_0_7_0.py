@@ -203,10 +203,10 @@ def test_the_backup_and_the_exports_restore_a_cluster(today):
         check_doubt(hosts, "w")
         url = hosts.remote_url("w", "live.key")
         imports = [("vsync", "states", "import", path, "-u", url) for path in (hosts.folder / "exports").iterdir()]
-        for words in (*imports, ("dlm", "accept-loss", "-u", hosts.url("w"))):
+        for words in imports:
             done = today.run(*words)
             assert done.returncode == 0, done.stderr
-        hosts("w", "states", "accept-loss")
+        hosts("w", "recover", "--yes")
         with vsync.connect(url) as client:
             samples.check_dictionary_and_journal(client, BACKUP)
         check_facts(hosts, "w", BACKUP)

@@ -68,7 +68,7 @@ def test_after_a_loss_of_most_disks_no_answer_about_a_group_is_given(cluster, at
     calls = [b.create_group, b.join_group, b.get_members, b.delete_group, lambda group: b.get_groups()]
     for call in calls:
         for group in b"g", b"perhaps lost":
-            with pytest.raises(tooz.ToozError, match="dlm accept-loss"):
+            with pytest.raises(tooz.ToozError, match="vsync recover"):
                 call(group).get()
     assert b.get_lock(b"x").acquire(30)
 

@@ -37,6 +37,7 @@ _ELSEWHERE = {
     "move": "vsync.cli.host.move:move",
     "nodes": "vsync.cli.nodes:nodes",
     "record": "vsync.cli.record:record",
+    "recover": "vsync.cli.recover:recover",
     "report": "vsync.cli.report:report",
     "restore": "vsync.cli.host.backup:restore",
     "start": "vsync.cli.host.service:start",
@@ -90,6 +91,7 @@ _SECTIONS = {
     },
     "Data and recovery": {
         "backup": "Save all stored data, client keys and settings.",
+        "recover": "End a loss of stored data, or bring data back from a backup.",
         "restore": "Recreate a cluster from a backup after all disks have been lost.",
         "states": "List, export, import and delete replicated states.",
         "bootstrap": "Let a new cluster start before all its nodes are present.",

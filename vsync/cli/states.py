@@ -61,7 +61,7 @@ def ls(url: str | None, as_json: bool) -> int:
     for why in sorted({row["lost"] for row in rows} - {""}):
         say(f"A state is lost if {LOSSES.get(why, why)}.")
     if doubt:
-        say(f"Other states may be missing, because {LOSSES.get(doubt, doubt)}. See vsync states accept-loss.")
+        say(f"Other states may be missing, because {LOSSES.get(doubt, doubt)}. See vsync recover.")
     return 0
 
 
@@ -204,7 +204,7 @@ def set_(name: str, owner: tuple[int, int] | None, mode: int | None, url: str | 
 def delete(name: str, url: str | None, as_json: bool) -> int:
     """Delete the state NAME, so that the next program creates it again.
 
-    Programs that have it open get an error. This also gives up a state of that name that is lost.
+    Programs that have it open get an error. A deletion does not end a loss; "vsync recover" does.
 
     The exit code is 0 also if there was no such state.
     """
@@ -215,7 +215,7 @@ def delete(name: str, url: str | None, as_json: bool) -> int:
     if as_json:
         print_json({"existed": existed})
     else:
-        say(f"Deleted {name!r}." if existed else f"There is no state {name!r}; a program may now create it.")
+        say(f"Deleted {name!r}." if existed else f"There is no state {name!r}.")
     return 0
 
 
@@ -233,25 +233,4 @@ def discard(name: str, url: str | None, as_json: bool) -> int:
     with _connected(url) as client:
         ask(client, "discard", {"group": name}, WAIT_S)
     print_json({"name": name}) if as_json else say(f"Discarded the newest checkpoint of {name!r}.")
-    return 0
-
-
-@states.command("accept-loss")
-@daemon_options
-def accept_loss(url: str | None, as_json: bool) -> int:
-    """Use all states as they are, although some may be old or missing.
-
-    After a restore, an override or the loss of most disks, programs get StateLost for every name, even a new one.
-    This command resumes all stored states, and lets missing ones begin empty. Import your exports first.
-
-    The exit code is 0 also if there was nothing to accept.
-    """
-    from vsync.replicas.admin import ask
-
-    with _connected(url) as client:
-        had_loss = ask(client, "accept_loss", {}, WAIT_S)["had_loss"]
-    if as_json:
-        print_json({"had_loss": had_loss})
-    else:
-        say("The loss is accepted." if had_loss else "There is no loss to accept.")
     return 0

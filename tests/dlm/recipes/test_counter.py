@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 import dlm
-from dlm.recipes import pins
 from dlm.recipes.counter import OutcomeUnknown
 from tests.dlm.keeping import LEASE_S
 from tests.dlm.recipes.facts import ANN, BOB, ROOT, FactStage, names_the_disks
+from tests.lab.locks.facts.calls import accept_loss
 
 HUGE = 1 << 70  #: ``count`` cannot carry it, so it is added under the lock
 
@@ -93,7 +93,7 @@ def test_after_a_loss_of_most_disks_a_counter_raises_until_that_is_accepted(stag
     assert [stage.once(use).code for use in (add(), add(HUGE), read)] == ["outdated"] * 3
 
     def accept(locks):
-        return locks._attempt(pins.accept_loss)
+        return locks._attempt(accept_loss)
 
     assert isinstance(stage.once(accept, uid=ANN), dlm.PermissionDenied)
     assert [stage.once(accept), stage.once(accept), stage.once(add())] == [True, False, 2]

@@ -165,7 +165,7 @@ def test_a_majority_with_too_few_copies_waits_for_the_third_node_or_an_operator(
     if way_out == "start":
         assert add(locks) == 3
     else:
-        with pytest.raises(dlm.DLMError, match="dlm accept-loss"):
+        with pytest.raises(dlm.DLMError, match="vsync recover"):
             add(locks)
 
 

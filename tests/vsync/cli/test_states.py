@@ -270,10 +270,11 @@ def test_another_user_has_only_the_states_that_it_may_use(daemon, command):
         command("export", "log", file)
     Path("public").chmod(0o644)
     with as_nobody():
-        for words in (["export", "log", "new"], ["delete", "log"], ["discard", "open"], ["accept-loss"]):
+        for words in (["export", "log", "new"], ["delete", "log"], ["discard", "open"]):
             assert command(*words, code=1).err
         for words in (["set", "open", "--mode", "600"], ["import", "public", "--name", "own", "--owner", "0"]):
             assert command(*words, code=1).err
+        assert run(["recover", "--yes"]) == 1
         assert "Permission denied" in command("import", "private", "--name", "own", code=1).err
         command("import", "public", code=1)
         command("import", "public", "--name", "own")
@@ -299,12 +300,11 @@ def override(node):
         assert client.bootstrap(override=True)
 
 
-def test_after_an_override_an_export_warns_and_accept_loss_resumes_all(folder, command):
+def test_after_an_override_an_export_warns_and_a_recovery_resumes_all(folder, command):
     peers = (replace(CONFIG.peers[0], votes=1), CONFIG.peers[1])
     with started(folder, peers) as node:
         override(node)
-        command("accept-loss")
-        assert command("accept-loss", "--json").json == {"had_loss": False}
+        assert run(["recover", "--yes"]) == 0
         with Log(b"a").open(node, "log") as replica:
             replica.sync(WAIT)
         command("export", "log", "earlier")
@@ -312,7 +312,7 @@ def test_after_an_override_an_export_warns_and_accept_loss_resumes_all(folder, c
         override(node)
         listed = command("ls", "--json").json
         assert (listed["doubt"], listed["states"][0]["lost"]) == ("overridden", "overridden")
-        assert "accept-loss" in command("ls").out
+        assert "vsync recover" in command("ls").out
         assert "may have writes" in command("export", "log", "earlier", code=1).err
         assert command("export", "log", "file", "--json").json["lost"] == "overridden"
         command("import", "earlier", "--name", "imported")
@@ -320,7 +320,7 @@ def test_after_an_override_an_export_warns_and_accept_loss_resumes_all(folder, c
         for name in ("log", "new"):
             with pytest.raises(vsync.StateLost):
                 text_of(node, name)
-        assert command("accept-loss", "--json").json == {"had_loss": True}
+        assert run(["recover", "--yes"]) == 0
         assert (text_of(node, "log"), text_of(node, "new")) == (b"a", b"")
 
 
@@ -355,5 +355,5 @@ def test_a_command_that_times_out_names_the_obstacle(node, command, monkeypatch)
 
 
 def test_without_a_daemon(folder, command):
-    for words in (["ls"], ["export", "log", "file"], ["delete", "log"], ["discard", "log"], ["accept-loss"]):
+    for words in (["ls"], ["export", "log", "file"], ["delete", "log"], ["discard", "log"]):
         assert command(*words, code=4).err

@@ -99,7 +99,7 @@ def test_a_node_without_its_copy_of_the_states_is_not_ready():
         ({"count": 2}, "2 stored; they survive a crash"),
         ({"obstacle": "start b"}, "start b"),
         ({"missing_blocks": 7}, "to fetch: 7"),
-        ({"count": 0, "doubt": "overridden"}, "vsync states accept-loss"),
+        ({"count": 0, "doubt": "overridden"}, "vsync recover"),
     ],
 )
 def test_what_the_status_says_about_states(states, words, capsys):
@@ -250,9 +250,9 @@ def test_the_remedies_for_too_few_copies_lead_to_a_cluster_that_works(nodes, cap
     assert run(["bootstrap", "--url", nodes.url(1)]) == 1
     assert run(["bootstrap", "--override", "--yes", "--url", nodes.url(1)]) == 0
     nodes.ready(1, 2)
-    assert [step.command for step in nodes.finding(2, "facts_outdated").steps] == ["dlm accept-loss"]
+    assert [step.command for step in nodes.finding(2, "facts_outdated").steps] == ["vsync recover"]
     assert run(["status", "--url", nodes.url(2)]) == 0
-    assert "dlm accept-loss" in capsys.readouterr().out
+    assert "vsync recover" in capsys.readouterr().out
     with vsync.connect(nodes.url(1)) as client:
         until(lambda: client.channel.call("dlm", "accept_loss", {}, 60)["accepted"], "the acceptance")
     until(lambda: "facts_outdated" not in nodes.findings(2), "the end of the finding")
@@ -277,7 +277,7 @@ def test_the_remedies_for_too_few_copies_of_the_states_lead_to_a_state_that_work
     with vsync.ReplicatedDict(nodes[2], "d") as shared:
         with pytest.raises(vsync.StateLost):
             shared["key"]
-        assert run([*step.command.split()[1:], "--url", nodes.url(2)]) == 0
+        assert run([*step.command.split()[1:], "--yes", "--url", nodes.url(2)]) == 0
     with vsync.ReplicatedDict(nodes[2], "d") as shared:
         assert shared["key"] == 1
     assert "states_outdated" not in nodes.findings(2)

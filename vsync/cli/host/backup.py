@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
-import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -13,23 +12,19 @@ import click
 
 from vsync.cli.host.common import listen_option, node_options, opened_place, report_invitations, report_node, tell
 from vsync.cli.options import EXIT_ERROR, daemon_options, print_json
+from vsync.cli.progress import shown_progress
 from vsync.client.client import connect
 from vsync.errors import ConfigError
-from vsync.helpers.text import size_text
 from vsync.helpers.text_table import say
 
 if TYPE_CHECKING:
-    from vsync.backup.file import Progress, SavedBackup
+    from vsync.backup.file import SavedBackup
     from vsync.cluster.keystore.backup import Backup
     from vsync.cluster.setup.place import Place
 
-_ACCEPT = (
-    "Job records, counters and lockspaces are {state}, so a job could run again and a number could repeat. Jobs "
-    "and counters raise an error until you have checked that and run: dlm accept-loss"
-)
-_ACCEPT_STATES = (
-    "Replicated states are {state}. Every name raises StateLost until you have imported any newer exports with "
-    "vsync states import --replace, and run: vsync states accept-loss"
+_RECOVER = (
+    "Job records, counters and lockspaces are {facts}, and replicated states are {states}. A job could run again, "
+    "and a number could repeat. Programs get errors until you have checked that and run: vsync recover"
 )
 
 
@@ -56,7 +51,7 @@ def backup(file: str, folder: str | None, url: str | None, as_json: bool) -> int
 
     target = Path(os.path.realpath(file))
     url = url if folder is None else Place.of(folder).configured().socket
-    with connect(url, "vsync") as client, writing(target), _progress("Saving") as progress:
+    with connect(url, "vsync") as client, writing(target), shown_progress("Saving") as progress:
         written = write_backup(client, file, may_replace=True, progress=progress)
     summary = _summary(written.cluster.rpartition("/")[0], written.made, written.managed, written.rows)
     if as_json:
@@ -93,8 +88,8 @@ def restore(
 
     Like "vsync init", this command starts one node and prints invitations for more hosts. Programs can connect with
     their existing client keys. All nodes of the old cluster must stay powered off. The stored data may have
-    changed after the backup. Job records and counters are therefore refused until you run "dlm accept-loss", and
-    replicated states until you run "vsync states accept-loss". The backup must be that of a managed cluster.
+    changed after the backup. Job records, counters and replicated states are therefore refused until you run
+    "vsync recover". The backup must be that of a managed cluster.
 
     If FILE is "-", the backup is read from standard input. A pipe then requires --yes.
 
@@ -115,10 +110,10 @@ def restore(
             )
 
     with contextlib.ExitStack() as stack:
-        with _progress("Checking") as progress:
+        with shown_progress("Checking") as progress:
             saved = stack.enter_context(open_backup(file, progress))
         managed = _managed_part(saved)
-        with opened_place(folder) as place, Daemon(place).search_paused(), _progress("Restoring") as progress:
+        with opened_place(folder) as place, Daemon(place).search_paused(), shown_progress("Restoring") as progress:
             status, invitations = restore(
                 place, managed, saved.stores, name, addresses, wait, tell, confirm, listen, progress
             )
@@ -131,38 +126,17 @@ def restore(
         if missing:
             words = " ".join(f"{key}={str(value).lower()}" for key, value in missing.items())
             tell(f"When all hosts have joined, restore the remaining settings: vsync config set {words}")
-        for store, text in ((FACTS, _ACCEPT), (STATES, _ACCEPT_STATES)):
-            tell(text.format(state="as old as the backup" if store in saved.stores else "not in this backup"))
+        ages = dict.fromkeys(saved.stores, "as old as the backup")
+        tell(_RECOVER.format_map(dict.fromkeys((FACTS, STATES), "not in this backup") | ages))
         report_invitations(place, invitations)
     return 0
-
-
-@contextlib.contextmanager
-def _progress(action: str) -> Iterator[Progress]:
-    """On a terminal, show one line that is erased when the action has finished."""
-    shown, is_terminal = "", sys.stderr is not None and sys.stderr.isatty()
-
-    def show(line: str) -> None:
-        nonlocal shown
-        if is_terminal and line != shown:
-            click.echo(f"\r{line:{len(shown)}}\r", nl=False, err=True)
-            shown = line
-
-    def progress(done: int, total: int) -> None:
-        amount = f"{100 * done // total}% of {size_text(total)}" if total else f"{done >> 20} MiB"
-        show("" if done == total else f"{action}: {amount}")
-
-    try:
-        yield progress
-    finally:
-        show("")
 
 
 def _managed_part(saved: SavedBackup) -> Backup:
     if saved.managed is None:
         raise ConfigError(
             "this backup has no keys or settings, because it is partial or its cluster has static configuration; "
-            "start the cluster, and then run vsync recover --from FILE"
+            "start the cluster, and then run vsync recover --from FILE --all"
         )
     return saved.managed
 

@@ -15,7 +15,7 @@ from vsync.monitoring.health.membership import ALL_OTHERS
 from vsync.types.presets import CALM
 
 _REPAIR_PATH = "repair the network fault that the finding about paths reports"
-_SETTLE_STATE = "see why in vsync states ls; then call resume() in a program, or delete the state and import it"
+_SETTLE_STATE = "see why in vsync states ls; then run vsync recover, or call resume() in a program"
 #: Parts of the reasons for which a host waits for its cluster.
 _SECRET_REFUSED, _FORMER_NODE = "does not accept this join secret", "has been a node"
 
@@ -385,8 +385,8 @@ def _states_at_limit(found: Diagnosis, site: Site) -> list[Step]:
 
 @_remedy_of("states_outdated")
 def _states_outdated(found: Diagnosis, site: Site) -> list[Step]:
-    purpose = "after you have imported any newer exports with vsync states import"
-    return [site.at_daemon(site.node, "vsync states accept-loss", purpose)]
+    purpose = "with --from for each backup or export that you have"
+    return [site.at_daemon(site.node, "vsync recover", purpose)]
 
 
 def _finish_join(name: str, override: Step) -> list[Step]:

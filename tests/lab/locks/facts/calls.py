@@ -17,10 +17,11 @@ from typing import Any
 from dlm import errors
 from dlm.client.aio.held import AsyncHeld
 from dlm.client.session import refusals
+from dlm.client.session.deadline import TRY_PATIENCE_S, Deadline
 from dlm.client.session.flows import Flow
 from dlm.client.session.session import Session
 from dlm.monitoring.stored_facts import counter_row, key_for
-from dlm.recipes.pins import accept_loss, write_and_release
+from dlm.recipes.pins import pauses, sleep, write_and_release
 from dlm.types.locks import Mode
 from tests.lab.locks.facts.histories import Change, Register, Sum
 from tests.lab.locks.programs.process import SECOND, Interrupted
@@ -37,6 +38,17 @@ EXPECTED = (
 )  # fmt: skip
 DAY = 86_400  #: the period of all jobs, so each runs once unless it is reset
 RAN = "ran"
+
+
+async def accept_loss(session: Session) -> bool:
+    """End the doubt as ``vsync recover`` does, and return whether there was one."""
+    had_loss, pause = False, pauses()
+    while True:
+        accepted = (await session.call("accept_loss", {}, b"", Deadline(TRY_PATIENCE_S)))["accepted"]
+        had_loss = had_loss or accepted is not None
+        if accepted is not False:
+            return had_loss
+        await sleep(session, next(pause))
 
 
 class Facts:

@@ -1,0 +1,131 @@
+"""Carries out a plan. The loss of a store ends last, so the command can be repeated after any failure.
+
+A state that has been installed is no longer lost, and a repetition leaves it alone.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+import msgpack
+
+from vsync.backup.file import FACTS, STATES, Progress
+from vsync.backup.making import write_backup
+from vsync.backup.node_copy import NodeCopy
+from vsync.client.client import Client
+from vsync.errors import RequestFailed, VsyncError
+from vsync.recovery.plan import INSTALL, KEEP, Plan
+from vsync.recovery.sources import MEMBER, WAIT_S, StateCopy, stored_facts
+from vsync.replicas.admin import Follower, Import, ask
+from vsync.replicas.link import LONGEST_PAUSE_S, Answer
+from vsync.replicas.offers import STORE, seen_argument
+from vsync.services.states.catalog import Catalog
+
+MEMBER_S = 30.0  #: how long a member may take to begin storing its copy
+SHOWN = 10  #: refused rows in an error
+
+
+def save_replaced(client: Client, plan: Plan, path: Path, progress: Progress) -> list[str] | None:
+    """Save what the plan replaces, and return what could not be read. ``None`` means that it replaces nothing."""
+    disks = plan.found.disks
+    states = [name for name, each in plan.states.items() if each.action == INSTALL and name in disks.states]
+    with_facts = not plan.rows.keys().isdisjoint(disks.facts)
+    if not states and not with_facts:
+        return None
+    return write_backup(client, path, states=states, with_facts=with_facts, progress=progress).missing
+
+
+def install(client: Client, plan: Plan, on_installed: Callable[[str], None]) -> None:
+    """Raises ``VsyncError`` and ``TimeoutError``. ``on_installed`` gets the name of each state."""
+    if plan.rows:
+        _install_facts(client, plan)
+    for name, choice in plan.states.items():
+        has_members = any(source.kind == MEMBER for source in choice.holders)
+        if choice.action == INSTALL or (choice.action == KEEP and has_members and plan.found.is_lost(name)):
+            assert choice.source is not None
+            follower = Follower(client, name, WAIT_S)
+            _StateImport(follower, name, plan).install(choice.source.states[name], choice.source.label)
+            follower.group.leave()
+            on_installed(name)
+
+
+def end_loss(client: Client, plan: Plan) -> None:
+    """Let programs use each store that was lost. Raises like ``install``."""
+    found = plan.found
+    if not found.losses:
+        return
+    node = NodeCopy(client)
+    if not node.is_older and Catalog(node.store(STATES).rows).whole_since != found.catalog.whole_since:
+        raise VsyncError("the cluster has had another loss in the meantime")
+    if STATES in found.losses:
+        ask(client, "accept_loss", {}, WAIT_S)
+    if FACTS in found.losses:  # last, because a repetition must not set a counter that programs have used since
+        stored_facts().end_doubt(client, WAIT_S)
+
+
+def _install_facts(client: Client, plan: Plan) -> None:
+    facts = stored_facts()
+    if refused := facts.install(client, plan.rows, WAIT_S):
+        items = list(facts.describe({key: plan.rows[key] for key in refused}))
+        texts = [f"{item.kind} {item.name!r}: {refused[item.key].text}" for item in items[:SHOWN]]
+        raise VsyncError(f"{len(items)} of the facts were not installed ({'; '.join(texts)})")
+
+
+class _StateImport(Import):
+    """Replaces a state only while that is the one which the plan has found."""
+
+    def __init__(self, follower: Follower, name: str, plan: Plan) -> None:
+        super().__init__(follower, name, None)
+        self._plan = plan
+
+    def follow(self) -> Answer:
+        if self._has_changed(answer := self._follower.follow()):
+            raise RequestFailed("overtaken", f"a program has resumed, created or deleted {self._name!r} meanwhile")
+        return answer
+
+    def _has_changed(self, answer: Answer) -> bool:
+        before = self._plan.found.disks.states.get(self._name)
+        return (tuple(answer["generation"]) if answer["exists"] else None) != (before.place if before else None)
+
+    def install(self, copy: StateCopy, label: str) -> None:
+        answer = self.follow()
+        seen = seen_argument(answer, self._plan.seen(self._name))
+        if copy.contents is not None:
+            owner, permissions = (None, None) if copy.access is None else (copy.access[:2], copy.access[2])
+            self.run(
+                copy.contents(), {"since": answer["since"], "version": copy.version, **seen}, owner, permissions
+            )
+        elif copy.member is not None:
+            self._let_member_store(copy, label, msgpack.packb((STORE, copy.member, seen.get("seen", ()))))
+        else:
+            self._resume(seen)
+
+    def _resume(self, seen: Answer) -> None:
+        """Accepting the loss would do the same, but would not tell the members that their copies were seen."""
+        while not self._has_changed(self._follower.follow()):
+            try:
+                self._follower.ask("resume", **seen)
+            except RequestFailed as error:
+                if error.code != "again":
+                    raise
+
+    def _let_member_store(self, copy: StateCopy, label: str, hint: bytes) -> None:
+        deadline = time.monotonic() + MEMBER_S
+        while not self._has_changed(answer := self._follower.follow()):
+            if answer["uploading"]:
+                deadline = time.monotonic() + MEMBER_S
+            elif time.monotonic() < deadline:
+                self._follower.group.send(hint, timeout=WAIT_S)
+            else:
+                raise VsyncError(
+                    f"the member {label} has not stored its copy of {self._name!r}. If its library is that of "
+                    "0.7.0, call resume() there. Otherwise see its log, or choose another source with --use"
+                )
+            time.sleep(LONGEST_PAUSE_S / 5)
+        # A state that the disks lacked now belongs to the member's user, which may not have been its owner.
+        others = (source.states[self._name] for source in self._plan.states[self._name].holders)
+        access = next((each.access for each in others if each.access and each.generation == copy.generation), None)
+        if access is not None:
+            self.set_access(answer.get("access"), access[:2], access[2])

@@ -1,0 +1,192 @@
+"""Decides what a recovery installs. Data that is intact is replaced only if the operator has named it."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from vsync.backup.file import FACTS
+from vsync.errors import ConfigError
+from vsync.monitoring.extension import FactKind
+from vsync.recovery.ranking import best_of_fact, best_of_state
+from vsync.recovery.sources import MEMBER, Found, Source, stored_facts
+from vsync.replicas.offers import Reach
+
+#: What becomes of an item.
+KEEP, INSTALL, DELETED, UNDECIDED, INTACT = "keep", "install", "deleted", "undecided", "intact"
+
+
+class Wishes(NamedTuple):
+    """The options of ``vsync recover``."""
+
+    use: Sequence[str] = ()
+    states: Sequence[str] = ()
+    counters: Sequence[str] = ()
+    jobs: Sequence[str] = ()
+    values: Mapping[str, int] = {}  #: of counters
+    space: str = "default"
+    owner: int | None = None  #: of the counters in ``values``
+    everything: bool = False
+    as_is: bool = False
+
+
+class Choice(NamedTuple):
+    """What becomes of a state or of a row of the facts."""
+
+    action: str
+    holders: list[Source]  #: all sources that have it
+    source: Source | None = None  #: the chosen one, unless the operator has given the value
+
+
+@dataclass
+class Plan:
+    """The choices omit what only the disks have, unless it is a lost state."""
+
+    found: Found
+    states: dict[str, Choice] = field(default_factory=dict)
+    facts: dict[bytes, Choice] = field(default_factory=dict)
+    rows: dict[bytes, bytes] = field(default_factory=dict)  #: the facts to install
+    unread: list[str] = field(default_factory=list)  #: sources of a lost store that were not read, for people
+
+    @property
+    def undecided(self) -> int:
+        """How many items wait for the operator's choice."""
+        return sum(each.action == UNDECIDED for each in (*self.states.values(), *self.facts.values()))
+
+    @property
+    def has_work(self) -> bool:
+        """False if carrying it out would change nothing."""
+        return bool(self.found.losses or self.rows or any(each.action == INSTALL for each in self.states.values()))
+
+    def seen(self, name: str) -> list[Reach]:
+        """Return the copies of a state that the operator has been shown."""
+        copies = [source.states[name] for source in self.states[name].holders]
+        places = {each.generation: each.place for each in reversed(copies) if each.place}  # stores know best
+        return [
+            (place, each.index)
+            for each in copies
+            if (place := places.get(each.generation)) and each.index is not None
+        ]
+
+
+def make_plan(found: Found, wishes: Wishes) -> Plan:
+    """Raises ``ConfigError`` if a wish cannot be met."""
+    if found.is_older and not wishes.as_is and any(found.losses or each.is_named for each in found.others):
+        raise ConfigError(
+            "this daemon is too old to compare its disks with other sources; run the command on an upgraded node, "
+            "or accept the disks with --as-is"
+        )
+    planner = _Planner(found, wishes)
+    planner.choose_states()
+    if found.has_facts:
+        try:
+            planner.choose_facts()
+        except ValueError as error:
+            raise ConfigError(str(error)) from None
+    elif wishes.counters or wishes.jobs or wishes.values:
+        raise ConfigError("this node runs no lock service, so it has no counters or job records")
+    return planner.plan
+
+
+class _Planner:
+    def __init__(self, found: Found, wishes: Wishes) -> None:
+        self._found, self._disks, self._wishes = found, found.disks, wishes
+        self._others = [] if wishes.as_is else found.others
+        self._all = [found.disks, *self._others]
+        files = [each for each in self._others if each.kind != MEMBER]
+        self._files = [each for each in files if each.is_named] or files  # the sources for what is intact
+        self._preferred: list[Source] = []
+        self._forced: dict[str, Source] = {}  # by the name of a state
+        for text in wishes.use:
+            self._parse_use(text)
+        unread = [text for store, text in found.unread if store in found.losses and not wishes.as_is]
+        self.plan = Plan(found, unread=unread)
+
+    def _parse_use(self, text: str) -> None:
+        for source in self._all:
+            name = text.removesuffix(f"={source.label}")
+            if text == source.label:
+                self._preferred.append(source)
+                return
+            if name != text and name in source.states:
+                self._forced[name] = source
+                return
+        labels = ", ".join(source.label for source in self._all)
+        raise ConfigError(f"--use {text} names no source, or a state that it lacks; the sources are {labels}")
+
+    def _choice(self, holders: list[Source], best: list[Source], are_equal: bool) -> Choice:
+        if not best:
+            return Choice(DELETED, holders)
+        source = best[0] if are_equal else next((each for each in self._preferred if each in best), None)
+        return Choice(UNDECIDED if source is None else KEEP if source is self._disks else INSTALL, holders, source)
+
+    # -- states
+
+    def choose_states(self) -> None:
+        names = {name for source in self._others for name in source.states}
+        for name in sorted({*names, *self._found.lost_states, *self._wishes.states, *self._forced}):
+            self.plan.states[name] = self._choose_state(name)
+
+    def _choose_state(self, name: str) -> Choice:
+        holders = [source for source in self._all if name in source.states]
+        is_named = name in self._wishes.states
+        if self._found.is_lost(name):
+            sources = self._all
+        elif is_named or (self._wishes.everything and any(name in each.states for each in self._files)):
+            sources = [*self._files, *(each for each in holders if each.kind == MEMBER)]
+        elif name in self._forced:
+            raise ConfigError(f"the state {name!r} is not lost; to replace it, add --state {name}")
+        else:
+            return Choice(INTACT, holders)
+        best = [self._forced[name]] if name in self._forced else best_of_state(name, sources, not is_named)
+        if is_named and not best:
+            raise ConfigError(f"no source has the state {name!r}; name a backup or an export with --from")
+        if len(best) > 1:  # of equal copies only the first is among them, which must be the preferred one
+            best = best_of_state(
+                name, [*(each for each in self._preferred if each in sources), *sources], not is_named
+            )
+        return self._choice(holders, best, len(best) == 1)
+
+    # -- facts
+
+    def choose_facts(self) -> None:
+        facts, wishes, disks = stored_facts(), self._wishes, self._disks.facts
+        kinds: dict[FactKind, Sequence[str]] = {"counter": wishes.counters, "job": wishes.jobs}
+        named = {facts.key_for(kind, name, wishes.space): (kind, name) for kind in kinds for name in kinds[kind]}
+        for key, (kind, name) in named.items():
+            if not any(
+                key in source.facts for source in (self._all if FACTS in self._found.losses else self._files)
+            ):
+                raise ConfigError(f"no source has the {kind} {name!r} in the lockspace {wishes.space!r}")
+        space = facts.key_for("lockspace", wishes.space)
+        wanted = {*named, *([space] if (named or wishes.values) and space not in disks else ())}
+        for key in sorted({key for source in self._others for key in source.facts}):
+            self.plan.facts[key] = choice = self._choose_fact(key, key in wanted)
+            if choice.action == INSTALL and choice.source is not None:
+                self.plan.rows[key] = choice.source.facts[key]
+        for name, value in wishes.values.items():
+            self._set_counter(facts.key_for("counter", name, wishes.space), name, value)
+
+    def _choose_fact(self, key: bytes, is_named: bool) -> Choice:
+        holders = [source for source in self._all if key in source.facts]
+        if FACTS in self._found.losses:
+            sources = self._all
+        elif (is_named or self._wishes.everything) and any(key in each.facts for each in self._files):
+            sources = self._files
+        else:
+            return Choice(INTACT, holders)
+        best = best_of_fact(key, sources, not is_named)
+        choice = self._choice(holders, best, len({source.facts[key] for source in best}) == 1)
+        is_same = choice.source is not None and choice.source.facts[key] == self._disks.facts.get(key)
+        return choice._replace(action=KEEP) if is_same else choice
+
+    def _set_counter(self, key: bytes, name: str, value: int) -> None:
+        facts, owner = stored_facts(), self._wishes.owner
+        holders = [source for source in self._all if key in source.facts]
+        existing = self.plan.rows.get(key) or (holders[0].facts[key] if holders else None)
+        if existing is None and owner is None:
+            raise ConfigError(f"no source has the counter {name!r}; to create it, name its user with --owner")
+        row = facts.counter_row(key, value, existing, owner or 0)
+        self.plan.rows[key] = row if owner is None else facts.with_owner(key, row, owner)
+        self.plan.facts[key] = Choice(INSTALL, holders)

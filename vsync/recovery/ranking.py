@@ -1,0 +1,74 @@
+"""Which copies may be the best one. A copy is left out only if another provably has all that it has.
+
+* Of two files with the same history, the one with the higher stamp is newer. If that one is complete and lacks an
+  item, the item was deleted.
+* Of two copies of a state in the same generation, the one with more entries is newer.
+
+After a loss, the stamp of the disks is that of the loss. So no stamp ranks them, and they never show a deletion.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from vsync.backup.file import FACTS, STATES
+from vsync.recovery.sources import Source
+
+
+def best_of_state(name: str, sources: Sequence[Source], with_deletions: bool) -> list[Source]:
+    """Return the sources among which only a person can choose. Of equal copies, the first one counts."""
+
+    def is_superseded(source: Source) -> bool:
+        return any(
+            _is_alike(other, source, name) if name in other.states else with_deletions and is_complete
+            for other, is_complete in _newer(source, sources, STATES)
+        )
+
+    best: list[Source] = []
+    for source in sources:
+        is_candidate = name in source.states and not is_superseded(source)
+        if is_candidate and not any(_covers(other, source, name) for other in best):
+            best = [*(other for other in best if not _covers(source, other, name)), source]
+    return best
+
+
+def best_of_fact(key: bytes, sources: Sequence[Source], with_deletions: bool) -> list[Source]:
+    """Like ``best_of_state``, but sources with equal rows all remain."""
+    return [
+        source
+        for source in sources
+        if key in source.facts
+        and not any(
+            key in other.facts or (with_deletions and is_complete)
+            for other, is_complete in _newer(source, sources, FACTS)
+        )
+    ]
+
+
+def _newer(source: Source, sources: Sequence[Source], store: str) -> list[tuple[Source, bool]]:
+    """Return the sources with a later copy of the same history, each with whether that is complete."""
+    if (age := source.ages.get(store)) is None:
+        return []
+    return [
+        (other, later.is_complete)
+        for other in sources
+        if (later := other.ages.get(store)) is not None
+        and later.stamp[:2] > age.stamp[:2]
+        and _may_share_cluster(source, other)
+        and (later.stamp.view == age.stamp.view or later.lineage == age.lineage != 0)
+    ]
+
+
+def _covers(source: Source, other: Source, name: str) -> bool:
+    own, others = source.states[name].index, other.states[name].index
+    return _is_alike(source, other, name) and own is not None and others is not None and own >= others
+
+
+def _is_alike(source: Source, other: Source, name: str) -> bool:
+    return source.states[name].generation == other.states[name].generation and _may_share_cluster(source, other)
+
+
+def _may_share_cluster(source: Source, other: Source) -> bool:
+    """A member does not tell its cluster, and a file that was set aside has only the name."""
+    first, second = sorted((source.cluster, other.cluster), key=len)
+    return first in ("", second, second.rpartition("/")[0])
