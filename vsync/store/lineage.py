@@ -5,11 +5,12 @@ was absent may have changes that this lineage has never seen, so stamps of diffe
 
 1. A node whose copy is of another lineage than the one that continues keeps a copy of its files for an operator.
 2. A lineage in which somebody has accepted the loss continues, even if an earlier one has a higher stamp. That
-   happens if the majority runs again after an override. A lineage without such a decision has no such right,
-   because its view may never have been stored, and the others may have confirmed changes since.
+   happens if the majority runs again after an override. That majority may have confirmed changes since, so the view
+   begins with a doubt. A lineage without such a decision has no such right, because its view may never have been
+   stored.
 
 Only the catalog of the states records a lineage, so it also stands for the node's other stores. Their service may
-bring a state in memory, so rule 2 cannot choose for them. They follow rule 1, and are in doubt instead.
+bring a state in memory, so rule 2 cannot choose for them. They follow rule 1, and are in doubt too.
 """
 
 from __future__ import annotations

@@ -17,7 +17,7 @@ from vsync.core.core import Core
 from vsync.replicas import origin
 from vsync.services.states import limits, service
 from vsync.services.states.catalog import LIMITS, Catalog
-from vsync.services.states.log import Log, OwnCopy
+from vsync.services.states.log import Log, OwnCopy, start_of
 from vsync.store import copies, lineage
 from vsync.store.blocks import RESERVE_BYTES
 from vsync.types.views import QuorumConfig
@@ -548,9 +548,19 @@ def test_a_recovery_continues_although_the_previous_majority_has_a_higher_stamp(
     recover_without_the_last_write(operator)
     overtake(operator)
     assert operator.world.wait(10, lambda: a.core.stores["states"].confirmed)
-    assert outcome(operator, b, "read") == "ok"  # the ledger demands the write after the recovery
     assert operator.world.wait(2, operator.world.have_disks_all_rows)
     assert [len(host.set_aside) for host in (a, b, c)] == [0, 1, 1]
+    # The ledger demands the write after the recovery.
+    assert [outcome(operator, b, verb) for verb in ("resume", "read")] == ["ok", "ok"]
+
+
+@fails_with(reverted(start_of, "choice.doubt or OVERRIDDEN", "choice.doubt"))
+def test_a_recovered_node_that_returns_takes_back_no_write_of_the_majority_unnoticed(begin):
+    operator, a, b, _ = begin()
+    recover_without_the_last_write(operator)
+    overtake(operator)
+    assert operator.world.wait(10, lambda: a.core.stores["states"].confirmed)
+    assert outcome(operator, b, "read") == "StateLost"
 
 
 @fails_with(reverted(Catalog.is_recovered, "return self.doubt", "return True or self.doubt"))
