@@ -3,6 +3,7 @@
 import pytest
 
 from dlm.table.copies import surviving_state
+from dlm.table.facts import DOUBT
 from tests.dlm.disks import DiskStage
 from tests.dlm.raw_sessions import Raw
 from tests.lab.ring.simulator.host import SESSION
@@ -49,3 +50,16 @@ def test_a_table_from_facts_that_have_overtaken_a_recovery_is_in_doubt():
     for entry, seq, lineage in zip(view.entries.values(), (6, 8, 8), (5, 1, 1), strict=True):
         entry.announcements.update({0: copy(seq).encode(), LINEAGE_ASIDE: Lineage(lineage, True).encode()})
     assert surviving_state.decide_view(view).facts.doubt == OVERRIDDEN
+
+
+def test_the_doubt_alone_is_not_worth_a_file():
+    stage = DiskStage()
+    survivor = stage.cluster[1]
+    stage.power_cut()
+    survivor.start()
+    stage.cluster.advance(1)
+    survivor.request(SESSION, 1 << 20, "node", "bootstrap", {"override": True})
+    store = survivor.core.stores["facts"]
+    stage.until(lambda: store.confirmed and DOUBT in store.rows, 30)
+    store.keep(lineage=1)
+    assert not store.is_keeping
