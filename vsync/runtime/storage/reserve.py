@@ -60,19 +60,20 @@ class Reserve:
             if not has_blocks:
                 self._size = 0
                 self._file.unlink(missing_ok=True)
-                return self._reported()
+                return self.reported_bytes()
             if self._file.exists() and not wanted and (needed := self._needed(0)) != self._size:
                 self._resize(needed)
             if not self._file.exists():
                 self._size = 0
                 return self._restore(self._needed(0))
-        return self._reported() + self._size
+        return self.reported_bytes() + self._size
 
     def _needed(self, write: int) -> int:
         """A write takes its size twice: in SQLite's log, and in the database."""
         return min((self._database.stat().st_size // 2 + 2 * write) // STEP * STEP + STEP, MOST_BYTES)
 
-    def _reported(self) -> int:
+    def reported_bytes(self) -> int:
+        """Return the free space according to the file system, which knows nothing of a quota."""
         with contextlib.suppress(OSError):
             if (disk := shutil.disk_usage(self._file.parent)).total:  # ramfs, for example, reports no size
                 return disk.free
@@ -91,7 +92,7 @@ class Reserve:
 
     def _restore(self, size: int) -> int:
         """Create the file if twice its size is free, so that the next write does not release it again."""
-        if (free := self._reported()) < 2 * size:
+        if (free := self.reported_bytes()) < 2 * size:
             return free
         allocated = 0
         try:

@@ -39,15 +39,15 @@ def log_of(database: Path) -> Path:
     return database.with_name(f"{database.name}-wal")
 
 
-def set_aside(database: Path) -> Path:
-    """Rename a database and its log, and return the new path. Raises ``OSError``.
+def set_aside(database: Path, copy: Path | None = None) -> Path:
+    """Rename a database or a ``copy`` of it, with its log, and return the new path. Raises ``OSError``.
 
     The log goes first. A repetition after a crash then chooses the same name, and so reunites the two.
     """
-    target = next(path for path in _names(database, UNUSABLE) if not exists(path))
+    source, target = copy or database, next(path for path in _names(database, UNUSABLE) if not exists(path))
     with contextlib.suppress(FileNotFoundError):
-        log_of(database).replace(log_of(target))
-    return database.replace(target)
+        log_of(source).replace(log_of(target))
+    return source.replace(target)
 
 
 def keep_diverged(copy: Path, database: Path) -> Path:

@@ -19,6 +19,7 @@ file, and loses only the blocks that it cannot read. It does the same if somebod
 from __future__ import annotations
 
 import contextlib
+import errno
 import math
 import os
 import queue
@@ -34,12 +35,13 @@ from typing import Any, BinaryIO
 from vsync.errors import StateDirectoryError
 from vsync.helpers.files import exists, sync_directory
 from vsync.helpers.logs import get_logger
+from vsync.helpers.text import size_text
 from vsync.runtime.storage import database
 from vsync.runtime.storage.database import FAILURES, FORMAT, HEAD, Head, Unusable, checksum
 from vsync.runtime.storage.reserve import Reserve, release_after
 from vsync.runtime.storage.set_aside import delete_database, keep_diverged, log_of, set_aside
 from vsync.runtime.storage.verifier import Verifier
-from vsync.store.blocks import KEY_BYTES, PLENTY, RESERVE_BYTES, ReadBlock
+from vsync.store.blocks import KEY_BYTES, PLENTY, RESERVE_BYTES, ReadBlock, size_of
 from vsync.store.copies import Copy
 from vsync.store.store import WriteRows
 
@@ -87,6 +89,7 @@ class StoreFile:
         self._room, self._reserve = PLENTY, Reserve(self._file)
         self._work: queue.SimpleQueue[_Work | None] = queue.SimpleQueue()
         self._closed = threading.Event()
+        self._is_abandoned = False  # ``close`` has returned, so another node may use the directory
         self._thread = threading.Thread(target=self._run, name=f"vsync-{name}", daemon=True)
         self._verifier, self._check_at = Verifier(), time.monotonic() + CHECK_S
         self._problem = ""  # the last one that was logged
@@ -107,6 +110,8 @@ class StoreFile:
                     database.check_readable(self._file)
                     if is_repeated:
                         self._give_up(error)
+            if exists(new := self._path(".db.new")):  # it may have what is left of a deleted file
+                _log.warning("copy_set_aside", path=str(set_aside(self._file, new)))
         return self.create(Copy(is_new=False))
 
     def create(self, copy: Copy, blocks: Iterable[Mapping[bytes, bytes]] = ()) -> Copy:
@@ -142,6 +147,7 @@ class StoreFile:
             self._closed.set()
             self._work.put(None)
             self._thread.join(CLOSE_S)
+            self._is_abandoned = True
 
     def _path(self, suffix: str) -> Path:
         return self._stem.with_suffix(suffix)
@@ -173,6 +179,7 @@ class StoreFile:
             head = self._verified_head(rows.pop(HEAD, b""), sum(sums.values()) - sums.get(HEAD, 0))
             database.add_checksums(db)
             with contextlib.suppress(*FAILURES):  # a full disk must not prevent the start; the next one tries again
+                delete_database(self._path(".db.new"))
                 unchecked = {key: value for key, value, stored in found if stored != sums[key]}
                 for statement in database.row_statements(unchecked):
                     db.execute(*statement)
@@ -301,7 +308,7 @@ class StoreFile:
         SQLite does not notice that, and continues to write to a file that no start will find.
         """
         try:
-            if (found := self._inodes()) == opened:
+            if (found := self._inodes()) == opened or self._is_abandoned:
                 return False
             lost = self._copy(db)
         except FAILURES as error:  # the connection may have the only copy, so it stays open
@@ -330,6 +337,9 @@ class StoreFile:
         """Write ``NAME.db.new``, with the blocks that ``db`` can supply. Return the keys of the others."""
         path, lost = self._path(".db.new"), list[bytes]()
         delete_database(path)
+        size = sum(map(len, self._rows.values())) + (0 if db is None else sum(map(size_of, self._blocks)))
+        if size > self._reserve.reported_bytes():  # each attempt would fill the disk for all other files
+            raise OSError(errno.ENOSPC, f"a copy of the file needs more than {size_text(size)} of free space")
         try:
             with contextlib.closing(database.connect(path)) as new:
                 database.add_checksums(new)
@@ -348,6 +358,8 @@ class StoreFile:
 
     def _install(self, lost: Sequence[bytes], cause: str, is_own: bool) -> None:
         """Replace the file by ``NAME.db.new``. No connection is open."""
+        if self._is_abandoned:
+            raise OSError(errno.ECANCELED, "the node has stopped")
         path = self._set_aside()
         log_of(self._file).unlink(missing_ok=True)
         self._path(".db.new").replace(self._file)

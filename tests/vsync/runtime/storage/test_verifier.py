@@ -2,13 +2,17 @@
 
 import os
 import queue
+import shutil
 import sqlite3
+import threading
 from contextlib import closing
+from types import SimpleNamespace
 
 import pytest
 
 from tests.waiting import until
 from vsync.runtime.storage import database, store_file, verifier
+from vsync.runtime.storage.salvage import salvage
 from vsync.runtime.storage.store_file import StoreFile
 from vsync.store.blocks import ReadBlock, key_of
 from vsync.store.copies import Copy, Stamp
@@ -123,3 +127,42 @@ def test_a_deleted_file_stays_open_while_the_disk_has_no_room_for_a_new_one(node
         until(lambda: len(attempts) > 2, "several attempts")
         assert node.do(ReadBlock("states", FIRST)) == BLOCKS[FIRST]
     assert node.found_by_next_start() == BLOCKS
+
+
+def test_a_copy_that_cannot_fit_is_not_begun(node, monkeypatch):
+    """Each attempt would fill the disk for all other files."""
+    keep = WriteRows("states", STAMP, {}, False, keeps_previous=True)
+    monkeypatch.setattr(store_file, "RETRY_S", 0.01)
+    with monkeypatch.context() as patch:
+        patch.setattr(shutil, "disk_usage", lambda path: SimpleNamespace(total=1 << 30, free=1000))
+        assert node.do(keep) != ""
+    until(lambda: node.results.get(timeout=30) == "", "the copy")
+    assert [path.name for path in node.path.parent.glob("*.db.*")] == ["states.db.diverged"]
+
+
+def test_a_thread_that_has_outlasted_its_node_leaves_the_file_of_the_next_node_alone(node, monkeypatch):
+    hangs, goes_on = threading.Event(), threading.Event()
+    node.file.put(ReadBlock("states", FIRST), lambda data: (hangs.set(), goes_on.wait(30)))
+    assert hangs.wait(30)
+    monkeypatch.setattr(store_file, "CLOSE_S", 0)
+    node.file.close()
+    StoreFile(node.path.parent, "states", "c", 2).create(Copy(None, {b"next": b"node"}))
+    goes_on.set()
+    until(lambda: not node.file._thread.is_alive(), "the end of the thread")
+    assert StoreFile(node.path.parent, "states", "c", 2).read().rows == {b"next": b"node"}
+
+
+def test_a_start_with_an_intact_file_deletes_a_copy_that_a_crash_has_interrupted(node):
+    node.file.close()
+    for name in ("states.db.new", "states.db.new-wal"):
+        node.path.with_name(name).touch()
+    assert (node.found_by_next_start(), list(node.path.parent.glob("*.new*"))) == (BLOCKS, [])
+
+
+def test_a_start_without_the_file_keeps_a_copy_that_a_crash_has_interrupted(node):
+    node.file.close()
+    node.path.replace(node.path.with_name("states.db.new"))
+    for _ in range(2):
+        assert StoreFile(node.path.parent, "states", "c", 1).read().stamp is None
+    with closing(salvage(node.path.with_name("states.db.unusable"))) as found:
+        assert found.saved.stamp == STAMP
