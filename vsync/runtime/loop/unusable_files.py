@@ -33,10 +33,15 @@ class UnusableFiles:
     def __init__(self, core: Core, files: Mapping[str, StoreFile]) -> None:
         self._core = core
         self._waiting = [
-            _Waiting(file.set_aside_at_start, store, core.engine.record.last_primary.seq)
+            _Waiting(file.set_aside_at_start, store, self._last_ring(file))
             for store, file in files.items()
             if file.set_aside_at_start
         ]
+
+    def _last_ring(self, file: StoreFile) -> int:
+        """The node may have been in rings after a loss, while its failing disk kept the copy from before it."""
+        ring = self._core.engine.record.last_primary.seq
+        return min(ring, file.stamp_at_start.view.seq) if file.stamp_at_start else ring
 
     def add(self, store: str, path: Path, now: int) -> None:
         """The running node has set a file aside, and the core knows which blocks the new one lacks."""

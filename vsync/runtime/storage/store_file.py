@@ -42,7 +42,7 @@ from vsync.runtime.storage.reserve import Reserve, release_after
 from vsync.runtime.storage.set_aside import delete_database, keep_diverged, log_of, set_aside
 from vsync.runtime.storage.verifier import Verifier
 from vsync.store.blocks import KEY_BYTES, PLENTY, RESERVE_BYTES, ReadBlock, size_of
-from vsync.store.copies import Copy
+from vsync.store.copies import Copy, Stamp
 from vsync.store.store import WriteRows
 
 RETRY_S = 0.5  #: after a write has failed
@@ -79,6 +79,7 @@ class StoreFile:
         self._blocks: set[bytes] = set()
         self._number = self._sum = 0
         self.set_aside_at_start: Path | None = None  #: where ``read`` has moved this node's own file
+        self.stamp_at_start: Stamp | None = None  #: what ``read`` has found, even if other rows were corrupt
         #: For a store with blocks. The thread calls it with the bytes that they may still take, whenever that has
         #: changed, and with the keys of those that a rewritten file lacks.
         self.on_room: Callable[[int, Sequence[bytes]], None] | None = None
@@ -190,6 +191,7 @@ class StoreFile:
     def _verified_head(self, row: bytes, total: int) -> Head:
         if (head := Head.decode(row)) is None:
             raise Unusable("its content is corrupt")
+        self.stamp_at_start = head.stamp
         if head.total != total:
             raise Unusable("its checksum is wrong")
         if head.version != FORMAT:

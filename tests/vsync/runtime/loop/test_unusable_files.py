@@ -2,20 +2,24 @@
 
 import shutil
 from contextlib import ExitStack, closing
+from unittest.mock import Mock
 
 import pytest
 
 import dlm
 import vsync
+from tests.mutation import fails_with, reverted
 from tests.timers import timers
 from tests.vsync.memory_nodes import WAIT
 from tests.waiting import until
 from vsync.monitoring.health import findings
 from vsync.runtime.loop import unusable_files
 from vsync.runtime.storage.salvage import salvage
+from vsync.runtime.storage.store_file import StoreFile
+from vsync.store.copies import Copy, Stamp
 from vsync.transport.in_memory import MemoryHub
 from vsync.types.node_list import Peer
-from vsync.types.views import ClusterConfig
+from vsync.types.views import ClusterConfig, RingId
 
 
 @pytest.fixture
@@ -65,6 +69,16 @@ def test_the_file_stays_after_a_loss_that_has_been_accepted(start, tmp_path, sto
                 shared.resume(timeout=WAIT)
         store_something(node)
     assert (deleted, (tmp_path / f"1/{store}.db.unusable").exists()) == ([], True)
+
+
+@fails_with(reverted(unusable_files.UnusableFiles._last_ring, "if file.stamp_at_start else", "if False else"))
+def test_a_corrupt_file_is_as_old_as_its_stamp_although_its_node_was_in_a_later_ring(tmp_path):
+    StoreFile(tmp_path, "states", "c", 1).create(Copy(Stamp(RingId(5, 1), 1), {b"key": b"intact"}))
+    (path := tmp_path / "states.db").write_bytes(path.read_bytes().replace(b"intact", b"broken"))
+    (file := StoreFile(tmp_path, "states", "c", 1)).read()
+    core = Mock(**{"engine.record.last_primary": RingId(9, 1), "has_replaced.return_value": False})
+    unusable_files.UnusableFiles(core, {"states": file}).review()
+    core.has_replaced.assert_called_once_with("states", 5)
 
 
 def has_copies(node):
