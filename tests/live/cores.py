@@ -33,6 +33,7 @@ class Cores:
         self.pushes: list[tuple[int, Push]] = []
         self._rid = 0
         for core in self.cores.values():
+            core.is_temporary = True  # a single node would refuse stored data
             core.start(0)
         self.run(2_000_000)
         assert all(core.view and len(core.view.members) == count for core in self.cores.values())

@@ -119,7 +119,7 @@ def recover(
             if as_json:
                 print_json(report)
     if not as_json:
-        say(_outcome(plan, report["changed"]))
+        say(_outcome(plan, bool(report["changed"])))
     return 0
 
 

@@ -64,9 +64,9 @@ class Plan:
         copies = [source.states[name] for source in self.states[name].holders]
         places = {each.generation: each.place for each in reversed(copies) if each.place}  # stores know best
         return [
-            (place, each.index)
+            (place, each.last_entry)
             for each in copies
-            if (place := places.get(each.generation)) and each.index is not None
+            if (place := places.get(each.generation)) and each.last_entry is not None
         ]
 
 

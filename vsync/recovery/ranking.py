@@ -60,7 +60,7 @@ def _newer(source: Source, sources: Sequence[Source], store: str) -> list[tuple[
 
 
 def _covers(source: Source, other: Source, name: str) -> bool:
-    own, others = source.states[name].index, other.states[name].index
+    own, others = source.states[name].last_entry, other.states[name].last_entry
     return _is_alike(source, other, name) and own is not None and others is not None and own >= others
 
 

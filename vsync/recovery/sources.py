@@ -8,6 +8,7 @@ import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cache, partial
+from itertools import chain
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple, cast
 
@@ -49,7 +50,7 @@ class StateCopy(NamedTuple):
 
     generation: str  #: as programs show it
     place: Place | None  #: of that generation, if it is known
-    index: int | None  #: of its last entry. An export does not tell
+    last_entry: int | None  #: its index. An export does not tell
     access: tuple[int, int, int] | None = None
     version: int = 0
     contents: Callable[[], Contents] | None = None  #: only of a file
@@ -177,7 +178,9 @@ def _ask_members(client: Client, status: Status, found: Found) -> None:
             copies = members.setdefault(label, Source(label, MEMBER, notes=[row["name"]])).states
             key = row["node"], row["session"]
             copy = StateCopy(row["generation"], _place_of(row["generation"]), row["applied"], member=key)
-            copies[name] = max(copies.get(name, copy), copy, key=lambda each: (each.place or (), each.index or 0))
+            copies[name] = max(
+                copies.get(name, copy), copy, key=lambda each: (each.place or (), each.last_entry or 0)
+            )
     found.others += members.values()
 
 
@@ -340,8 +343,8 @@ def _contents(label: str, state: State, checkpoint: Checkpoint, read_block: _Rea
         for key in pieces[split:]:
             unpacker.feed(read(key))
             yield from unpacker
-        for key in (*state.keys_of(LOG, checkpoint.base), None):
-            unpacker.feed(state.tail if key is None else read(key))
+        for entries in chain(map(read, state.keys_of(LOG, checkpoint.base)), [state.tail]):
+            unpacker.feed(entries)
             for index, writer, _, _, writes in unpacker:
                 yield from writes if writer and index > checkpoint.base else ()  # a verdict has no writer
 

@@ -50,8 +50,8 @@ def backup(file: str, folder: str | None, url: str | None, as_json: bool) -> int
     from vsync.cluster.setup.place import Place, writing
 
     target = Path(os.path.realpath(file))
-    url = url if folder is None else Place.of(folder).configured().socket
-    with connect(url, "vsync") as client, writing(target), shown_progress("Saving") as progress:
+    address = url if folder is None else Place.of(folder).configured().socket
+    with connect(address, "vsync") as client, writing(target), shown_progress("Saving") as progress:
         written = write_backup(client, file, may_replace=True, progress=progress)
     summary = _summary(written.cluster.rpartition("/")[0], written.made, written.managed, written.rows)
     if as_json:

@@ -424,7 +424,7 @@ class Call:
                 return reply.error.code
             if reply.error is not None:
                 return "lost"
-            return reply.result.get("retry") or dict(reply.result["refused"]).get(key, "ok")
+            return str(reply.result.get("retry") or dict(reply.result["refused"]).get(key, "ok"))
 
         for _ in range(6):
             outcome = await self._client._attempt(ask)

@@ -219,7 +219,7 @@ class Episodes(Faults):
             self.probe(rest[0])
         for host in gone:
             host.start()
-            world.insist("a return", lambda host=host: host.view and rest[0].id in host.view.nodes)
+            world.insist("a return", partial(_sees, host, rest[0]))
         world.met["nodes have diverged"] += 1
         self._work()
 
@@ -230,3 +230,7 @@ class Episodes(Faults):
             and each.core.stores[self.world.store].has_copy
             for each in self.cluster.nodes.values()
         )  # fmt: skip
+
+
+def _sees(host: SimNode, other: SimNode) -> bool:
+    return host.view is not None and other.id in host.view.nodes
