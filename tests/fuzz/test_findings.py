@@ -157,7 +157,7 @@ def test_the_valid_inputs_reach_the_key_store(tmp_path):
 def test_the_seeds_of_states_have_every_verb_and_message_and_each_is_taken(tmp_path):
     target = states.StateRequests(tmp_path)
     taken = {verb for verb, args in states.valid_requests() if target.take(packb([[ROOT, verb, args]]))}
-    assert taken == {name.removeprefix("_request_") for name in vars(StateService) if name.startswith("_request_")}
+    assert taken == set(StateService.verb_arguments)
     for kind in states.StateMessages, states.StateFrames, states.StateCatalogs:
         target = kind(tmp_path)
         assert all(map(target.take, target.seeds))
