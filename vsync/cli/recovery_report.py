@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections import Counter
+from collections.abc import Container, Iterator
 from typing import Any
 
+from vsync.backup.file import FACTS, STATES
 from vsync.cluster.management.invited_hosts import time_text
 from vsync.helpers.text_table import say, show_all
 from vsync.recovery.plan import DELETED, INSTALL, INTACT, KEEP, UNDECIDED, Choice, Plan
-from vsync.recovery.sources import Source, stored_facts
+from vsync.recovery.sources import DISKS, Source, StateCopy, stored_facts
 
 SHOWN_FACTS = 20  #: ``--json`` has all
 
@@ -21,16 +24,18 @@ _ORDER = UNDECIDED, INSTALL, DELETED, KEEP, INTACT
 def report_of(plan: Plan) -> Report:
     """Return the fields of ``--json``. Facts on which all sources agree with the disks are left out."""
     found = plan.found
+    facts = [
+        _fact(key, choice, plan.rows.get(key))
+        for key, choice in plan.facts.items()
+        if key in plan.rows or any(each.facts[key] != found.disks.facts.get(key) for each in choice.holders)
+    ]
     return {
         "losses": found.losses,
         "sources": [_source(source) for source in (found.disks, *found.others)],
         "unread": [text for _, text in found.unread],
         "states": [_state(name, choice) for name, choice in plan.states.items()],
-        "facts": [
-            _fact(key, choice, plan.rows.get(key))
-            for key, choice in plan.facts.items()
-            if key in plan.rows or any(each.facts[key] != found.disks.facts.get(key) for each in choice.holders)
-        ],
+        "facts": facts,
+        "warnings": list(_warnings(facts, found.losses)),
     }
 
 
@@ -51,11 +56,30 @@ def _decision(choice: Choice) -> Report:
 
 
 def _state(name: str, choice: Choice) -> Report:
-    copies = [
-        {"source": each.label, "generation": each.states[name].generation, "entries": each.states[name].index}
-        for each in choice.holders
-    ]
+    copies = [_copy(each.label, each.states[name]) for each in choice.holders]
     return {"name": name, **_decision(choice), "copies": copies}
+
+
+def _copy(label: str, copy: StateCopy) -> Report:
+    access = dict(zip(("owner", "group", "permissions"), copy.access or (None,) * 3, strict=True))
+    return {"source": label, "generation": copy.generation, "entries": copy.last_entry, **access}
+
+
+def _warnings(facts: list[Report], lost_stores: Container[str]) -> Iterator[str]:
+    """The table of the facts may be too long to show a counter that falls."""
+    for row in facts:
+        if row["kind"] != "counter" or row["action"] not in (KEEP, INSTALL):
+            continue
+        values = {each["source"]: each["value"] for each in row["copies"]}
+        with contextlib.suppress(ValueError):  # a counter may have no value
+            chosen, highest = int(row["value"] or values[DISKS]), max(values, key=lambda label: int(values[label]))
+            if chosen < int(values[highest]):
+                name = repr(row["name"]) + ("" if row["space"] == "default" else f" in {row['space']!r}")
+                yield f"the counter {name} will be {chosen}, but is {values[highest]} in {highest}"
+    if STATES in lost_stores:
+        yield "a state that no source has will begin empty; name each backup or export with --from"
+    if FACTS in lost_stores:
+        yield "counters may repeat numbers that no source has seen, unless you raise them with --set-counter"
 
 
 def _fact(key: bytes, choice: Choice, row: bytes | None) -> Report:
@@ -81,11 +105,19 @@ def show_report(report: Report) -> None:
         say(f"Not read: {text}.")
     if states := report["states"]:
         say("")
-        rows = [(row["name"], *copy.values(), _word(row, copy)) for row in states for copy in row["copies"]]
-        show_all(("STATE", "SOURCE", "GENERATION", "ENTRIES", "CHOICE"), rows)
+        rows = [(row["name"], *_cells(copy), _word(row, copy)) for row in states for copy in row["copies"]]
+        show_all(("STATE", "SOURCE", "GENERATION", "ENTRIES", "OWNER", "MODE", "CHOICE"), rows)
     if facts := sorted(report["facts"], key=lambda row: _ORDER.index(row["action"])):
         say("")
         _show_facts(facts)
+    for text in report["warnings"]:
+        say(f"Warning: {text}.")
+
+
+def _cells(copy: Report) -> tuple[object, ...]:
+    is_known = copy["owner"] is not None
+    access = (f"{copy['owner']}:{copy['group']}", f"{copy['permissions']:04o}") if is_known else (None, None)
+    return copy["source"], copy["generation"], copy["entries"], *access
 
 
 def _show_facts(facts: list[Report]) -> None:

@@ -17,13 +17,14 @@ from vsync.backup.node_copy import NodeCopy
 from vsync.client.client import Client
 from vsync.errors import RequestFailed, VsyncError
 from vsync.recovery.plan import INSTALL, KEEP, Plan
-from vsync.recovery.sources import MEMBER, WAIT_S, StateCopy, stored_facts
+from vsync.recovery.sources import MEMBER, WAIT_S, Found, StateCopy, read_disks, stored_facts
 from vsync.replicas.admin import Follower, Import, ask
 from vsync.replicas.link import LONGEST_PAUSE_S, Answer
 from vsync.replicas.offers import STORE, seen_argument
 from vsync.services.states.catalog import Catalog
 
 MEMBER_S = 30.0  #: how long a member may take to begin storing its copy
+MEMBER_UPLOADS = 3  #: how often it may begin that in vain
 SHOWN = 10  #: refused rows in an error
 
 
@@ -39,6 +40,8 @@ def save_replaced(client: Client, plan: Plan, path: Path, progress: Progress) ->
 
 def install(client: Client, plan: Plan, on_installed: Callable[[str], None]) -> None:
     """Raises ``VsyncError`` and ``TimeoutError``. ``on_installed`` gets the name of each state."""
+    if plan.found.losses:
+        _check_unchanged(client, plan)
     if plan.rows:
         _install_facts(client, plan)
     for name, choice in plan.states.items():
@@ -63,6 +66,18 @@ def end_loss(client: Client, plan: Plan) -> None:
         ask(client, "accept_loss", {}, WAIT_S)
     if FACTS in found.losses:  # last, because a repetition must not set a counter that programs have used since
         stored_facts().end_doubt(client, WAIT_S)
+
+
+def _check_unchanged(client: Client, plan: Plan) -> None:
+    """While the command was asking and saving, another one may have ended the loss, or a disk may have returned."""
+
+    def compared(found: Found) -> object:
+        rows = [found.disks.facts.get(key) for key in plan.rows if FACTS in found.losses]
+        states = {name: found.disks.states[name] for name in found.lost_states}
+        return found.losses.keys(), found.catalog.whole_since, rows, states
+
+    if compared(read_disks(client)) != compared(plan.found):
+        raise VsyncError("the lost data has changed since it was shown")
 
 
 def _install_facts(client: Client, plan: Plan) -> None:
@@ -112,16 +127,18 @@ class _StateImport(Import):
                     raise
 
     def _let_member_store(self, copy: StateCopy, label: str, hint: bytes) -> None:
-        deadline = time.monotonic() + MEMBER_S
+        deadline, uploads, was_uploading = time.monotonic() + MEMBER_S, 0, False
         while not self._has_changed(answer := self._follower.follow()):
-            if answer["uploading"]:
+            uploads += answer["uploading"] and not was_uploading
+            if was_uploading := answer["uploading"]:
                 deadline = time.monotonic() + MEMBER_S
-            elif time.monotonic() < deadline:
+            elif time.monotonic() < deadline and uploads < MEMBER_UPLOADS:
                 self._follower.group.send(hint, timeout=WAIT_S)
             else:
                 raise VsyncError(
                     f"the member {label} has not stored its copy of {self._name!r}. If its library is that of "
-                    "0.7.0, call resume() there. Otherwise see its log, or choose another source with --use"
+                    "0.7.0, call resume() there. Otherwise see its log and the limits of states, or choose another "
+                    "source with --use"
                 )
             time.sleep(LONGEST_PAUSE_S / 5)
         # A state that the disks lacked now belongs to the member's user, which may not have been its owner.

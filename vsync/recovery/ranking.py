@@ -1,8 +1,9 @@
 """Which copies may be the best one. A copy is left out only if another provably has all that it has.
 
 * Of two files with the same history, the one with the higher stamp is newer. If that one is complete and lacks an
-  item, the item was deleted.
-* Of two copies of a state in the same generation, the one with more entries is newer.
+  item, the item was deleted. If it has gaps, any of its rows may be outdated.
+* Of two copies of a state in the same generation, the one with more entries is newer. A change of its owner or
+  permissions adds no entry.
 
 After a loss, the stamp of the disks is that of the loss. So no stamp ranks them, and they never show a deletion.
 """
@@ -20,7 +21,9 @@ def best_of_state(name: str, sources: Sequence[Source], with_deletions: bool) ->
 
     def is_superseded(source: Source) -> bool:
         return any(
-            _is_alike(other, source, name) if name in other.states else with_deletions and is_complete
+            _is_alike(other, source, name) and (is_complete or _reaches(other, source, name))
+            if name in other.states
+            else with_deletions and is_complete
             for other, is_complete in _newer(source, sources, STATES)
         )
 
@@ -39,7 +42,7 @@ def best_of_fact(key: bytes, sources: Sequence[Source], with_deletions: bool) ->
         for source in sources
         if key in source.facts
         and not any(
-            key in other.facts or (with_deletions and is_complete)
+            is_complete and (key in other.facts or with_deletions)
             for other, is_complete in _newer(source, sources, FACTS)
         )
     ]
@@ -60,6 +63,14 @@ def _newer(source: Source, sources: Sequence[Source], store: str) -> list[tuple[
 
 
 def _covers(source: Source, other: Source, name: str) -> bool:
+    """The further entries of an earlier file may be unconfirmed ones, so they do not beat a later file."""
+    own, others = source.states[name], other.states[name]
+    is_same_access = None in (own.access, others.access) or own.access == others.access
+    is_enough = is_same_access or own.last_entry != others.last_entry
+    return _reaches(source, other, name) and is_enough and not _newer(source, [other], STATES)
+
+
+def _reaches(source: Source, other: Source, name: str) -> bool:
     own, others = source.states[name].last_entry, other.states[name].last_entry
     return _is_alike(source, other, name) and own is not None and others is not None and own >= others
 

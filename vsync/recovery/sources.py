@@ -17,6 +17,7 @@ import msgpack
 from vsync.backup.file import FACTS, STATES, Progress, is_standard_input, open_backup
 from vsync.backup.node_copy import NodeCopy
 from vsync.client.client import Client
+from vsync.cluster.keystore.backup import COMMENT
 from vsync.errors import ConfigError, SnapshotError, StateDirectoryError, VsyncError
 from vsync.monitoring.extension import StoredFacts, load_extension
 from vsync.monitoring.health.stores import outdated
@@ -113,7 +114,7 @@ def find_sources(client: Client, paths: Sequence[str], progress: Progress) -> It
     with contextlib.ExitStack() as stack:
         files = _Files(stack, progress)
         named = [files.read(path) for path in dict.fromkeys(paths)]
-        found = _read_disks(client)
+        found = read_disks(client)
         status = cast("Status", client.status())
         found.others = [*named, *files.read_own(client, status, found)]
         found.unread += files.unread(status)
@@ -124,7 +125,8 @@ def find_sources(client: Client, paths: Sequence[str], progress: Progress) -> It
 # -- the cluster -----------------------------------------------------------------------------------------------
 
 
-def _read_disks(client: Client) -> Found:
+def read_disks(client: Client) -> Found:
+    """Return what the nodes have now, without other sources. Raises like ``find_sources``."""
     _, doubt = list_states(client, WAIT_S)  # this waits for a quorum, or says why there is none
     node = NodeCopy(client)
     found = Found(Source(DISKS, DISKS), has_facts=FACTS in node.names, is_older=node.is_older)
@@ -206,12 +208,12 @@ class _Files:
         label = f"./{path}" if path == DISKS else path
         self._labels.add(label)
         try:
-            if is_standard_input(path) or not os.path.isfile(path):
+            if is_standard_input(path) or not os.path.isfile(path) or _begins_with(path, COMMENT.encode()):
                 source = self._backup(path, label)
-            elif _SET_ASIDE.match(Path(path).name) or _begins_with(path, b"SQLite format"):
-                source = self._salvaged(Path(path), label)
             elif _begins_with(path, b"vsync replica snapshot"):
                 source = _export(path, label)
+            elif _SET_ASIDE.match(Path(path).name) or _begins_with(path, b"SQLite format"):
+                source = self._salvaged(Path(path), label)  # this takes any content for a corrupt database
             else:
                 source = self._backup(path, label)
         except OSError as error:

@@ -202,6 +202,8 @@ def test_empty_disks_do_not_beat_backups_and_the_owner_returns(cluster):
     cluster.lose("1/states.db", "1/facts.db")
     report = cluster.recover("--from", "cluster.backup", "--from", "later.backup", "--json").json
     assert (set(report["losses"]), report["saved"], report["changed"]) == ({"states", "facts"}, None, True)
+    earlier, later = report["states"][0]["copies"]
+    assert (earlier["entries"] < later["entries"], later["permissions"]) == (True, 0o640)
     row = listed(cluster.nodes[1], "prices")
     assert (row["owner"], row["group"], row["permissions"]) == (12, 34, 0o640)
     assert (cluster.text(), cluster.text("new"), cluster.count_on()) == (b"ab", b"", 3)
@@ -239,6 +241,17 @@ def test_the_copy_of_a_member_beats_an_older_backup_unless_the_operator_rejects_
             member.sync(WAIT)
         assert (log.text, listed(cluster.nodes[1], "prices")["owner"]) == (expected, 12)
         Path("owned.backup").unlink()
+
+
+@pytest.mark.long
+def test_a_backup_or_an_export_that_is_named_like_a_database_is_not_read_as_an_empty_one(cluster):
+    cluster.fill()
+    cluster.run("backup", "states.db.backup")
+    cluster.run("states", "export", "prices", "states.db.export")
+    cluster.lose("1/states.db")
+    assert "will begin empty" in cluster.recover("--dry-run").out
+    report = cluster.recover("--from", "states.db.backup", "--from", "states.db.export", "--dry-run", "--json").json
+    assert [(row["kind"], row["states"]) for row in report["sources"][1:]] == [("backup", 1), ("export", 1)]
 
 
 @pytest.mark.long
@@ -293,6 +306,56 @@ def test_a_state_that_a_program_resumes_during_the_question_is_left_alone(cluste
     assert (cluster.text(), is_lost(cluster, "other")) == (b"new", True)
 
 
+@pytest.mark.long
+def test_a_recovery_that_another_one_overtakes_during_the_question_lowers_no_counter(cluster, monkeypatch):
+    def recover_and_count(*_, **__):
+        cluster.recover("--from", "later.backup")
+        assert cluster.count_on() == 3
+
+    cluster.fill()
+    cluster.lose("1/facts.db")
+    monkeypatch.setattr("click.confirm", recover_and_count)
+    cluster.run("recover", "--from", "later.backup", code=1)
+    assert cluster.count_on() == 4
+
+
+@pytest.mark.long
+def test_an_outdated_row_of_a_corrupt_file_does_not_beat_the_backup(cluster):
+    """A disk that drops a write leaves the previous row, whose own checksum is right."""
+    cluster.start(1)
+    cluster.write(b"a")
+    cluster.stop(1)
+    shutil.copy("1/states.db", "earlier.db")
+    cluster.start(1)
+    cluster.write(b"b")
+    cluster.run("backup", "cluster.backup")
+    cluster.write(b"x", "other")
+    cluster.stop(1)
+    with contextlib.closing(sqlite3.connect("1/states.db")) as db, db:
+        db.execute("ATTACH 'earlier.db' AS earlier")
+        db.execute("REPLACE INTO checked_rows SELECT * FROM earlier.checked_rows WHERE key = ?", (b"sprices",))
+    cluster.start(1)
+    assert "UNDECIDED" in cluster.recover("--from", "cluster.backup", code=1).out
+    cluster.recover("--from", "cluster.backup", "--use", "cluster.backup")
+    assert (cluster.text(), cluster.text("other")) == (b"ab", b"x")
+
+
+@pytest.mark.long
+def test_a_disk_that_was_absent_does_not_bring_back_revoked_permissions(cluster):
+    cluster.fill(3)
+    cluster.stop(3)
+    cluster.run("states", "set", "prices", "--mode", "600")
+    cluster.run("backup", "cluster.backup")
+    cluster.stop(1, 2)
+    for name in "12":
+        shutil.rmtree(name)
+    cluster.start(1, 2, 3)
+    assert is_lost(cluster)
+    out = cluster.recover("--from", "cluster.backup", "--use", "cluster.backup").out
+    assert listed(cluster.nodes[1], "prices")["permissions"] == 0o600
+    assert {"0660", "0600"} <= set(out.split())
+
+
 @pytest.mark.live
 @pytest.mark.long
 def test_a_file_that_another_node_has_set_aside_must_be_supplied(cluster, monkeypatch):
@@ -342,6 +405,22 @@ def test_nothing_changes_without_a_name_a_confirmation_or_valid_input(cluster, m
     monkeypatch.setattr("sys.stdin", io.StringIO("n\n"))
     cluster.run("recover", *state, code=130)
     assert (cluster.text(), cluster.count_on(), Path("notes").read_text()) == (b"ab", 3, "mine")
+
+
+@pytest.mark.long
+def test_the_choice_warns_of_counters_that_may_repeat_numbers(cluster):
+    def warnings(*words):
+        return cluster.recover(*words, "--dry-run", "--json").json["warnings"]
+
+    cluster.fill()
+    assert warnings("--from", "cluster.backup") == warnings("--set-counter", "invoices=2") == []
+    for words in ("--set-counter", "invoices=1"), ("--from", "cluster.backup", "--all"):
+        (text,) = warnings(*words)
+        assert "'invoices' will be 1, but is 2 in disks" in text
+        assert text in cluster.recover(*words, "--dry-run").out
+    cluster.lose("1/facts.db")
+    (text,) = warnings("--from", "later.backup")
+    assert "--set-counter" in text
 
 
 @pytest.mark.long

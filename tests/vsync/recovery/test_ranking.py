@@ -34,6 +34,24 @@ def test_the_later_of_two_files_wins_even_against_more_entries():
     assert best(source("a", 3, ring=5), source("b", 2, ring=6)) == ("b", "b")
 
 
+@fails_with(
+    reverted(ranking.best_of_state, "(is_complete or _reaches(other, source, name))", "True"),
+    reverted(ranking._covers, "not _newer(source, [other], STATES)", "True"),
+)
+def test_a_later_file_with_gaps_may_have_outdated_rows():
+    older = source("a", 3, ring=5)
+    assert best(older, source("b", 2, ring=6, whole=False)) == ("ab", "ab")
+    assert best(older, source("b", 4, ring=6, whole=False)) == ("b", "ab")
+
+
+@fails_with(reverted(ranking._covers, "own.access == others.access", "True"))
+def test_copies_that_differ_only_in_their_permissions_are_not_equal():
+    first, second = source("a", 1), source("b", 1)
+    for each, permissions in (first, 0o666), (second, 0o600):
+        each.states["s"] = each.states["s"]._replace(access=(1, 1, permissions))
+    assert best(first, second, source("c", 1))[0] == "ab"
+
+
 @fails_with(reverted(ranking._is_alike, "source.states[name].generation == other.states[name].generation", "True"))
 def test_generations_are_not_ranked():
     assert best(source("a", 1, ring=5), source("b", 2, "h", ring=6))[0] == "ab"
