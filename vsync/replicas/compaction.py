@@ -45,7 +45,7 @@ class Compaction:
             self._index, self._is_short = answer["index"], answer["is_short"]
 
     def act(self, is_closing: bool, not_before: float) -> None:
-        """Measure the state if that is due. No upload is under way."""
+        """Measure the state if that is due. No upload is in progress."""
         applier, self._is_closing = self._applier, is_closing
         if not self._below or self.saves or applier.is_paused or applier.index < self._index:
             return
