@@ -16,6 +16,7 @@ from tests.lab.lock_bench.overload.__main__ import main as overload
 from tests.lab.lock_bench.simulated import sickness_matrix
 from tests.lab.ring_bench import accelerated, costs
 from tests.lab.ring_bench.__main__ import main as ring_bench
+from tests.lab.ring_bench.replication import backups
 from tests.lab.ring_bench.replication import rows as replication
 
 pytestmark = pytest.mark.live
@@ -104,7 +105,14 @@ def test_ring_bench_view_change(run, monkeypatch):
 def test_ring_bench_replication(run, shrink):
     shrink(replication, SECONDS=0.1, IDLE_S=0.2, SIZES=(1_000_000,))
     rows = run(ring_bench, "replication -n 1 -t udp --json")["results"]
-    assert {row["what"] for row in rows} == set(replication.WHATS)
+    assert {row["what"] for row in rows} == set(replication.WHATS) - {"backup"}
+
+
+def test_ring_bench_backup(run, shrink):
+    shrink(replication, BACKUP_SIZES=(1_000_000,))
+    shrink(backups, STATE_BYTES=600_000, IDLE_S=0.2)
+    rows = run(ring_bench, "replication --only backup -n 1 -t udp --json")["results"]
+    assert {"backup: memory", "recover: memory"} <= {row["case"] for row in rows if row["value"]}
 
 
 def test_accelerated(run, shrink):

@@ -100,6 +100,7 @@ def replication(as_json: bool, **options: Any) -> int:
     """Benchmark a replicated dictionary.
 
     The benchmark measures many writes in flight, and how a new member and a returning node get a large dictionary.
+    With --only backup, it measures a backup and a recovery of 1 GB instead.
     """
     from tests.lab.ring_bench import command
     from tests.lab.ring_bench.replication.rows import WHATS, run

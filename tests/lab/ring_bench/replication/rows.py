@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
+from tests.lab.ring_bench.replication import backups
+from tests.lab.ring_bench.replication.backups import Figures, ring_number
 from tests.lab.ring_bench.replication.members import LOCK_PAUSE_S, WAIT_S, as_locker, as_member
 from tests.lab.ring_bench.report.options import Options, Tell
 from tests.lab.ring_bench.report.rows import Row, Sample, middle, rows_of, sample
@@ -13,14 +15,13 @@ from tests.lab.ring_bench.worker_processes import Workers
 from vsync.errors import VsyncError
 from vsync.testing.local_cluster import LocalCluster
 
-WHATS = ("dict-writes", "dict-load", "dict-catch-up")
+WHATS = ("dict-writes", "dict-load", "dict-catch-up", "backup")
 NODES = 3
 SECONDS = 1.0  #: of one measurement
 UNDER_WAY = 2000
 SIZES = (10_000_000, 100_000_000)  #: of states; the others are compared with the first
+BACKUP_SIZES = (100_000_000, 1_000_000_000)  #: of all states, likewise
 IDLE_S = 3.0  #: for which locks are timed before a node catches up
-
-Figures = dict[tuple[str, str], float]  #: by case and unit
 
 
 def run(options: Options, tell: Tell) -> tuple[Iterable[Row], dict[str, str]]:
@@ -34,7 +35,9 @@ def _rows(options: Options, tell: Tell) -> Iterator[Row]:
             yield from _writes(transport, options.rounds)
         for what, measure in ("dict-load", _load), ("dict-catch-up", _catch_up):
             if options.wants(what):
-                yield from _large(what, measure, transport, options.rounds, tell)
+                yield from _large(what, measure, SIZES, transport, options.rounds, tell)
+        if "backup" in options.only:  # it takes minutes, and 5 GB of the disk
+            yield from _large("backup", _backup, BACKUP_SIZES, transport, options.rounds, tell)
 
 
 def _cluster(transport: str) -> LocalCluster:
@@ -51,16 +54,16 @@ def _writes(transport: str, rounds: int) -> list[Row]:
 
 
 def _large(
-    what: str, measure: Callable[[str, int], Figures], transport: str, rounds: int, tell: Tell
+    what: str, measure: Callable[[str, int], Figures], sizes: Sequence[int], transport: str, rounds: int, tell: Tell
 ) -> Iterator[Row]:
     medians: dict[int, dict[tuple[str, str], Sample]] = {}
-    for size in SIZES:
-        tell(f"{transport}, {what}: a state of {size // 10**6} MB")
+    for size in sizes:
+        tell(f"{transport}, {what}: {size // 10**6} MB")
         runs = [measure(transport, size) for _ in range(rounds)]
         medians[size] = {case: middle([Sample(each[case]) for each in runs]) for case in runs[0]}
-        medians[size]["view changes", "count"] = Sample(sum(each["view changes", "count"] for each in runs))
+        medians[size] |= {case: Sample(sum(each[case] for each in runs)) for case in runs[0] if case[1] == "count"}
         for (case, unit), own in medians[size].items():
-            smallest = {f"{SIZES[0] // 10**6} MB": medians[SIZES[0]][case, unit]} if size != SIZES[0] else {}
+            smallest = {f"{sizes[0] // 10**6} MB": medians[sizes[0]][case, unit]} if size != sizes[0] else {}
             yield from rows_of(_row(what, case, transport, size, unit), own, smallest)
 
 
@@ -69,11 +72,11 @@ def _load(transport: str, size: int) -> Figures:
     with _cluster(transport) as cluster, Workers((as_member, (node.url,)) for node in cluster.nodes[:2]) as workers:
         workers.ask(0, "join")
         workers.ask(0, "fill", size)
-        before = _ring(cluster)
+        before = ring_number(cluster)
         workers.ask(0, "begin", "write")
         seconds, memory = workers.ask(1, "join")
         times = workers.ask(0, "end")
-        views = _ring(cluster) - before
+        views = ring_number(cluster) - before
     return {
         ("time", "s"): seconds, ("memory of the joiner", "MB"): memory / 1e6, ("view changes", "count"): views,
         ("writes meanwhile", "1/s"): len(times) / seconds, ("longest write", "ms"): max(times) / 1000,
@@ -91,14 +94,14 @@ def _catch_up(transport: str, size: int) -> Figures:
             workers.ask(0, "close")
             cluster.restart(late.name)
             cluster.wait_view(cluster.names)
-            before, began = _ring(cluster), time.monotonic()
+            before, began = ring_number(cluster), time.monotonic()
             workers.ask(1, "begin", "lock", LOCK_PAUSE_S)
             while _lacks_copy(cluster.status(late.name)):
                 if time.monotonic() > began + WAIT_S:
                     raise VsyncError(f"node {late.name} has not caught up within {WAIT_S:g} s")
                 time.sleep(0.1)
             seconds = time.monotonic() - began
-            busy, views = sample(workers.ask(1, "end") or [0]), _ring(cluster) - before
+            busy, views = sample(workers.ask(1, "end") or [0]), ring_number(cluster) - before
             workers.ask(1, "begin", "lock", LOCK_PAUSE_S)
             time.sleep(max(seconds, IDLE_S))
             idle = sample(workers.ask(1, "end"))
@@ -110,16 +113,15 @@ def _catch_up(transport: str, size: int) -> Figures:
     }  # fmt: skip
 
 
+def _backup(transport: str, size: int) -> Figures:
+    with _cluster(transport) as cluster:
+        return backups.measure(cluster, size)
+
+
 def _lacks_copy(status: Mapping[str, Any] | None) -> bool:
     if status is None or status["stores"]["states"]["writing_us"]:
         return True
     return bool(status["services"]["states"]["obstacle"] or status["services"]["states"]["missing_blocks"])
-
-
-def _ring(cluster: LocalCluster) -> int:
-    status = cluster.status(cluster.names[0])
-    assert status is not None
-    return int(status["view"]["id"].partition(".")[2], 16)
 
 
 def _row(what: str, case: str, transport: str, size: int, unit: str) -> dict[str, Any]:
