@@ -17,8 +17,7 @@ from tests.manual.desk import Desk
 from tests.mutation import fails_with, reverted
 from vsync.core.core import Core
 from vsync.quorum.policy import REMOVED, MemberFlags
-from vsync.ring.engine_state import EngineState
-from vsync.ring.membership import node_lists
+from vsync.ring.membership import commit, node_lists
 from vsync.ring.membership.admission import RING_MARGIN
 from vsync.ring.state_record import StateRecord
 from vsync.testing.evs_views import Violation
@@ -113,9 +112,9 @@ def test_removed_nodes_behind_a_cut_act_until_they_are_told(monkeypatch: pytest.
     assert desk.lock(3, h=2)["code"] == "again"
 
 
-@fails_with(reverted(EngineState.__init__, "self.record.ring_seq +", "max(self.record.ring_seq, start_seq) +"))
+@fails_with(reverted(commit.next_ring_seq, "if is_complete and", "if"))
 def test_removed_nodes_that_return_much_later_do_not_outrank_the_survivor(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Ring numbers also say which view is newer, so a node with a record must not raise its number to the clock."""
+    """Ring numbers also say which view is newer, so they must not follow the clock while a node is absent."""
     monkeypatch.setattr("tests.lab.ring.quorum_rules.QuorumRules._link", lambda self, primary: None)
     desk = without_the_majority()
     clock = desk.sim[3].view.id.seq + RING_MARGIN

@@ -28,8 +28,23 @@ from vsync.wire.membership_frames import Commit, CommitEntry, decode_commit, enc
 
 def start(e: EngineState, members: tuple[Member, ...], now: int) -> None:
     """There is consensus, and this node is the representative: form a ring."""
-    ring = RingId(max(e.ring_seq, e.highest_ring_seq) + 1, e.me.node)
+    ring = RingId(next_ring_seq(e, members), e.me.node)
     _accept(e, Commit(ring, 0, members, [None] * len(members)), now)
+
+
+def next_ring_seq(e: EngineState, members: tuple[Member, ...]) -> int:
+    """Return the number of a new ring. It is the upper half of the fencing tokens.
+
+    Disks that were restored from a copy have forgotten their last rings, and no node can tell. So the number also
+    passes the clock, but only if every listed node is a member. Ring numbers rank views too, and an absent node may
+    have overridden the quorum: its view must stay the newer one, however late the others return.
+    """
+    seq = max(e.ring_seq, e.highest_ring_seq)
+    is_complete = set(e.node_list.nodes) <= {member.node for member in members}
+    is_clock_sane = e.start_seq <= admission.HIGHEST_LEAP  # otherwise it would use up all numbers
+    if is_complete and is_clock_sane:
+        seq = max(seq, e.start_seq)
+    return seq + 1
 
 
 def on_commit(e: EngineState, sender: Member, token: Commit, now: int) -> None:
