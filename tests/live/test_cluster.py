@@ -377,7 +377,8 @@ def test_a_node_whose_state_directory_is_removed_stops() -> None:
         cluster.start()
         locks = stack.enter_context(contextlib.closing(dlm.connect(cluster["c"].url)))
         held = locks.acquire("n")
-        shutil.rmtree(state)
+        # The node writes a deleted database again for as long as the directory exists.
+        cluster.wait(lambda: shutil.rmtree(state, ignore_errors=True) or not state.exists(), "the removal")
         assert held.valid  # nothing has to be written now
         assert cluster.leave("b") == 0  # a change of the ring has to be
         broken = cluster["c"].process
