@@ -171,7 +171,7 @@ def test_a_torn_record(file: Path, name: str) -> None:
     for torn in (whole[:10], b"", whole[:-1]):
         record.write_bytes(torn)
         assert f"state directory {file}.state: file {name} is corrupt" in (line := refused(file))
-        assert "; remove the whole directory" in line
+        assert "; move the whole directory away" in line
         assert record.read_bytes() == torn  # it was not touched
     record.write_bytes(whole)
     runs(file)

@@ -101,7 +101,7 @@ class Disk:
         founder behaves as after a restart, and waits for lease and keep time before it grants a lock.
         """
         try:
-            delete_node(self.path)
+            delete_node(self.path, with_data=False)
         except OSError as e:
             raise StateDirectoryError(f"the former node in {self.path} cannot be deleted: {e.strerror}") from None
         directory = StateDirectory(self.path, stored.cluster, stored.node, locked=True)

@@ -52,7 +52,8 @@ def leave(
     daemon = Daemon(place)
     if force and (place.config.exists() or place.directories_with_keys()):
         confirm(
-            f"Delete the node in {place.state_dir} without telling its cluster? The cluster may lose its quorum"
+            f"Delete the node in {place.state_dir}, with its copy of the stored data, without telling its cluster? "
+            "The cluster may lose its quorum"
         )
         outcome = Outcome.CLEARED
     else:
@@ -150,7 +151,7 @@ def _leave_cluster(place: Place, host: Host, seconds: float, confirm: Callable[[
         return Outcome.NOTHING
     if action is Action.CLEAR:
         if directories := " and ".join(map(str, place.directories_with_keys())):
-            confirm(f"This host is {host.state.value}. Delete the keys and the state in {directories}?")
+            confirm(f"This host is {host.state.value}. Delete the keys and the stored data in {directories}?")
         return Outcome.CLEARED if host.state in (HostState.WIPED, HostState.WAITING) else Outcome.LEFT
     if host.is_only_node:
         return _dissolve(host, confirm)
@@ -180,7 +181,7 @@ def _leave_cluster(place: Place, host: Host, seconds: float, confirm: Callable[[
 
 def _dissolve(host: Host, confirm: Callable[[str], None]) -> Outcome:
     names = host.names
-    confirm(f"{names.node} is the only node. Delete cluster {names.cluster}, with its locks and client keys?")
+    confirm(f"{names.node} is the only node. Delete cluster {names.cluster}, with its stored data and client keys?")
     return Outcome.ENDED
 
 

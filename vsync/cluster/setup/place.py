@@ -23,7 +23,7 @@ from vsync.config.service_user import as_user
 from vsync.errors import ConfigError, StateDirectoryError
 from vsync.helpers.files import read_file, replace_file
 from vsync.ring.state_record import StateRecord
-from vsync.runtime.storage.state_directory import StateDirectory, StateReader, delete_node, node_files
+from vsync.runtime.storage.state_directory import StateDirectory, StateReader, delete_node, keep_data, node_files
 from vsync.types.node_list import Moves
 
 USER = "vsync"  #: of the service
@@ -184,6 +184,7 @@ class Place:
     def write_state(self, stored: StoredNode, prepare: Callable[[StateDirectory], None] | None = None) -> None:
         """Make a new state directory. A former node, whose daemon must have exited, moves to ``DIRECTORY.old``.
 
+        Its databases are set aside instead, where ``vsync check`` and ``vsync recover`` find them.
         ``prepare`` writes further files. It runs before the key store exists, so no daemon can start without them.
         """
         with writing(self.state_dir):
@@ -285,7 +286,7 @@ class Place:
         """
         for directory in (self.state_dir, self._former_state_dir):
             with writing(directory):
-                _delete_own_files(directory)
+                _delete_own_files(directory, with_data=True)
             with contextlib.suppress(OSError):
                 directory.rmdir()
         with writing(self.config):
@@ -335,10 +336,14 @@ class Place:
         """Both directories may hold files of the user, so only the node's own are deleted and moved."""
         if os.path.ismount(self.state_dir):
             raise ConfigError(
-                f"{self.state_dir} contains a previous node's files; empty it, and repeat the command"
+                f"{self.state_dir} contains a previous node's files; move them elsewhere, and repeat the command"
             )
+        if Folder(old).exists() and not Folder(self.state_dir).exists():  # an interrupted command has left these
+            _delete_own_files(self.state_dir, with_data=False)
+            return
         old.mkdir(mode=0o700, exist_ok=True)
-        _delete_own_files(old)
+        _delete_own_files(old, with_data=False)  # release 0.7.0 has moved databases there too
+        keep_data(self.state_dir)
         for name in (*disk.FILES, "lock", *node_files(self.state_dir)):
             with contextlib.suppress(FileNotFoundError):
                 shutil.move(self.state_dir / name, old / name)  # the directory may be a link to another disk
@@ -356,9 +361,9 @@ def _can_be_created(path: Path) -> bool:
     return os.access(next(each for each in path.absolute().parents if os.path.exists(each)), os.W_OK)
 
 
-def _delete_own_files(directory: Path) -> None:
+def _delete_own_files(directory: Path, with_data: bool) -> None:
     (directory / wishes.FILE).unlink(missing_ok=True)  # with it, a daemon would join again
-    delete_node(directory)
+    delete_node(directory, with_data=with_data)
     for name in (*disk.FILES, "lock"):
         (directory / name).unlink(missing_ok=True)
 

@@ -1,10 +1,12 @@
 """Deletes the files that this process has set aside, once the node has a complete copy again.
 
-Files of earlier processes stay, because nothing says since when they are out of use.
+Files of earlier processes stay, because nothing says since when they are out of use. Those of a previous node
+are an exception, because their names have their lineage.
 """
 
 from __future__ import annotations
 
+import contextlib
 import threading
 from collections.abc import Mapping
 from pathlib import Path
@@ -12,7 +14,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from vsync.core.core import Core
 from vsync.helpers.logs import get_logger
-from vsync.runtime.storage.set_aside import delete_database
+from vsync.runtime.storage.set_aside import delete_database, former_files
 from vsync.store.copies import EMPTY
 
 if TYPE_CHECKING:
@@ -25,6 +27,7 @@ class _Waiting(NamedTuple):
     path: Path
     store: str
     ring: int  #: the number of the last primary one in which the node has used the file
+    is_former: bool = False  #: It is of a previous node, and ``ring`` is its lineage.
 
 
 class UnusableFiles:
@@ -37,6 +40,12 @@ class UnusableFiles:
             for store, file in files.items()
             if file.set_aside_at_start
         ]
+        if "states" in files:
+            with contextlib.suppress(OSError):  # the files then stay
+                found = former_files(files["states"].directory)
+                self._waiting += [
+                    _Waiting(path, store, ring, True) for path, store, ring in found if store in files
+                ]
 
     def _last_ring(self, file: StoreFile) -> int:
         """The node may have been in rings after a loss, while its failing disk kept the copy from before it."""
@@ -50,10 +59,15 @@ class UnusableFiles:
 
     def review(self) -> None:
         """Call it after each write of a store."""
-        for each in [each for each in self._waiting if self._core.has_replaced(each.store, each.ring)]:
+        for each in [each for each in self._waiting if self._is_replaced(each)]:
             self._waiting.remove(each)
             # Deleting a large file takes longer than the ring can wait.
             threading.Thread(target=_delete, args=[each.path], name="vsync-delete", daemon=True).start()
+
+    def _is_replaced(self, file: _Waiting) -> bool:
+        """A previous node may have been in another cluster, or on the other side of an override."""
+        is_foreign = file.is_former and file.ring != self._core.states.log.catalog.whole_since
+        return not is_foreign and self._core.has_replaced(file.store, file.ring)
 
 
 def _delete(path: Path) -> None:

@@ -4,8 +4,9 @@
 
     NAME.db.unusable, NAME.db.unusable2, ...    corrupt or untrusted, each with its ``-wal`` if it had one
     NAME.db.diverged, NAME.db.diverged2, ...    intact, and of another lineage (``vsync.store.lineage``)
+    NAME.db.LINEAGE.former, ...                 of a previous node in this directory (``former_node``)
 
-Only ``vsync.runtime.loop.unusable_files`` deletes any, and only of the first kind. ``salvage`` reads them.
+Only ``vsync.runtime.loop.unusable_files`` deletes any, and never a diverged one. ``salvage`` reads them.
 """
 
 from __future__ import annotations
@@ -21,9 +22,9 @@ from typing import NamedTuple
 
 from vsync.helpers.files import exists, sync_directory
 
-UNUSABLE, DIVERGED = "unusable", "diverged"
+UNUSABLE, DIVERGED, FORMER = "unusable", "diverged", "former"
 FETCH_S = 60.0  #: Within this time, a node has usually fetched a copy, and deleted its unusable file.
-_NAME = re.compile(rf"(facts|states)\.db\.({UNUSABLE}|{DIVERGED})[0-9]*")
+_NAME = re.compile(rf"(facts|states)\.db\.(?:{UNUSABLE}|{DIVERGED}|([0-9]+)\.{FORMER})[0-9]*")
 
 
 class SetAside(NamedTuple):
@@ -39,12 +40,12 @@ def log_of(database: Path) -> Path:
     return database.with_name(f"{database.name}-wal")
 
 
-def set_aside(database: Path, copy: Path | None = None) -> Path:
+def set_aside(database: Path, copy: Path | None = None, kind: str = UNUSABLE) -> Path:
     """Rename a database or a ``copy`` of it, with its log, and return the new path. Raises ``OSError``.
 
     The log goes first. A repetition after a crash then chooses the same name, and so reunites the two.
     """
-    source, target = copy or database, next(path for path in _names(database, UNUSABLE) if not exists(path))
+    source, target = copy or database, next(path for path in _names(database, kind) if not exists(path))
     with contextlib.suppress(FileNotFoundError):
         log_of(source).replace(log_of(target))
     return source.replace(target)
@@ -73,6 +74,17 @@ def set_aside_files(directory: Path) -> list[SetAside]:
             size = status.st_size + (log.stat().st_size if exists(log) else 0)
             found.append(SetAside(path, size, DIVERGED in name or time.time() - status.st_ctime > FETCH_S))
     return found
+
+
+def former_kind(lineage: int) -> str:
+    """Return the ``kind`` for the file of a previous node."""
+    return f"{lineage}.{FORMER}"
+
+
+def former_files(directory: Path) -> list[tuple[Path, str, int]]:
+    """Return the databases of previous nodes, each with its store and its lineage. Raises ``OSError``."""
+    names = map(_NAME.fullmatch, sorted(os.listdir(directory)))
+    return [(directory / name[0], name[1], int(name[2])) for name in names if name and name[2]]
 
 
 def _names(database: Path, kind: str) -> Iterator[Path]:

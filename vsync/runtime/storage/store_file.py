@@ -70,7 +70,8 @@ class StoreFile:
     """Call ``read`` or ``create`` first. From the first ``put`` on, only the thread uses the file."""
 
     def __init__(self, directory: Path, name: str, cluster: str, node: int) -> None:
-        self._stem = directory.absolute() / name
+        self.directory = directory.absolute()
+        self._stem = self.directory / name
         self._file = self._path(".db")
         self._owner = cluster, node
         # What the file should have: the rows without the head, the head, and the keys of the blocks.

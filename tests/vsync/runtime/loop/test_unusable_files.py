@@ -15,6 +15,7 @@ from tests.waiting import until
 from vsync.monitoring.health import findings
 from vsync.runtime.loop import unusable_files
 from vsync.runtime.storage.salvage import salvage
+from vsync.runtime.storage.state_directory import delete_node
 from vsync.runtime.storage.store_file import StoreFile
 from vsync.store.copies import Copy, Stamp
 from vsync.transport.in_memory import MemoryHub
@@ -83,6 +84,27 @@ def test_a_corrupt_file_is_as_old_as_its_stamp_although_its_node_was_in_a_later_
 
 def has_copies(node):
     return all(store["has_copy"] and not store["writing_us"] for store in node.status()["stores"].values())
+
+
+def test_the_files_of_a_previous_node_are_deleted_once_its_successor_has_fetched_a_copy(start, tmp_path):
+    nodes = [start(number, 3) for number in (1, 2, 3)]
+    store_something(nodes[2])
+    until(lambda: has_copies(nodes[2]), "the copies")
+    nodes[2].stop()
+    delete_node(tmp_path / "3", with_data=False)
+    assert len(list(tmp_path.glob("3/*.former"))) == 2
+    start(3, 3)
+    until(lambda: not list(tmp_path.glob("3/*former*")), "the deletion")
+
+
+@fails_with(reverted(unusable_files.UnusableFiles._is_replaced, "not is_foreign and ", ""))
+def test_the_files_of_a_previous_node_stay_if_they_are_of_another_lineage(tmp_path):
+    for lineage in (5, 7, 9):
+        (tmp_path / f"states.db.{lineage}.former").touch()
+    core = Mock(**{"states.log.catalog.whole_since": 7, "has_replaced.return_value": True})
+    files = unusable_files.UnusableFiles(core, {"states": StoreFile(tmp_path, "states", "c", 1)})
+    files.review()
+    assert [each.ring for each in files._waiting] == [5, 9]
 
 
 @pytest.mark.long

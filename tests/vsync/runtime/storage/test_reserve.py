@@ -127,7 +127,7 @@ def test_a_node_starts_in_its_reserve_and_deletes_it_when_it_leaves(tmp_path, mo
     monkeypatch.setattr(os, "fsync", sync)
     StateDirectory(tmp_path, "c", 1).close()
     (tmp_path / FILE).touch()
-    delete_node(tmp_path)
+    delete_node(tmp_path, with_data=True)
     assert [path.name for path in tmp_path.iterdir()] == ["lock"]
 
 

@@ -218,5 +218,5 @@ def test_deleting_a_node_leaves_only_the_files_that_were_set_aside(tmp_path):
     set_aside = {"facts.db.unusable", "facts.db.unusable-wal", "states.db.diverged2"}
     for name in ("facts.db-wal", "facts.db.new", "facts.written", *set_aside):
         (tmp_path / name).touch()
-    delete_node(tmp_path)
+    delete_node(tmp_path, with_data=True)
     assert {path.name for path in tmp_path.iterdir()} == {"lock", *set_aside}

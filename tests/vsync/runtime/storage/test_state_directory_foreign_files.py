@@ -35,7 +35,7 @@ def test_a_node_deletes_only_its_own_files(tmp_path):
     with vsync.Node(config=alone(), state_dir=tmp_path, transport=MemoryHub().transport(1)) as node:
         wait_for_members(node, 1)
         assert not (tmp_path / "dlm.saved").exists()
-    delete_node(tmp_path)
+    delete_node(tmp_path, with_data=True)
     assert files(tmp_path) == {*FOREIGN, "lock"}
 
 

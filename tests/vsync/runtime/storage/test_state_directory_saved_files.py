@@ -46,7 +46,7 @@ def test_the_first_record_of_the_next_process_removes_the_file(tmp_path):
 def test_a_node_that_is_deleted_leaves_no_file(tmp_path):
     SavedFiles(tmp_path, ["dlm"]).write("dlm", [b"table"])
     (tmp_path / "dlm.saved.new").touch()
-    delete_node(tmp_path)
+    delete_node(tmp_path, with_data=True)
     assert not list(tmp_path.iterdir())
 
 

@@ -234,7 +234,7 @@ def test_a_new_node_ignores_the_copy_that_the_last_release_has_left_behind(tmp_p
 
 
 def test_a_deleted_node_leaves_no_rows(tmp_path):
-    delete_node(filled(tmp_path))
+    delete_node(filled(tmp_path), with_data=True)
     assert [path.name for path in tmp_path.iterdir()] == ["lock"]
 
 

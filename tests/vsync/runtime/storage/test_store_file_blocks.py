@@ -180,5 +180,5 @@ def test_states_without_their_file_or_its_entry_are_a_lost_copy(tmp_path, name):
 
 
 def test_a_deleted_node_leaves_no_states(tmp_path):
-    delete_node(filled(tmp_path, blocks(1)).parent)
+    delete_node(filled(tmp_path, blocks(1)).parent, with_data=True)
     assert [path.name for path in tmp_path.iterdir()] == ["lock"]

@@ -1,0 +1,55 @@
+"""Sets the databases of a node aside before another node takes its directory.
+
+Nobody has decided against their data, and a removed node may have the best copy, as after an override. Their names
+get their lineage (``vsync.store.lineage``). If the next node joins the same one, no loss has happened in between,
+so it deletes them once it has a complete copy.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from pathlib import Path
+
+from vsync.helpers.files import exists, sync_directory
+from vsync.runtime.storage import database
+from vsync.runtime.storage.database import FAILURES, FORMAT, HEAD, Head
+from vsync.runtime.storage.set_aside import UNUSABLE, former_kind, set_aside
+from vsync.services.states.catalog import GLOBAL, Catalog
+
+
+def keep_databases(directory: Path) -> None:
+    """The node must not run. Only files without data keep their names. Raises ``OSError``."""
+    facts, states = directory / "facts.db", directory / "states.db"
+    lineage = _lineage(states)
+    for path in (facts, states):  # in this order, so that a repetition finds the lineage again
+        source = path if exists(path) else path.with_suffix(".db.new")  # a crash has interrupted its rewriting
+        if exists(source) and not _is_unused(source):
+            set_aside(path, source, former_kind(lineage) if lineage else UNUSABLE)
+            sync_directory(directory)
+
+
+def _lineage(states: Path) -> int:
+    """Return 0 if it is unknown."""
+    with contextlib.suppress(ValueError, TypeError):
+        if row := _row(states, GLOBAL):
+            return int(Catalog({GLOBAL: row}).whole_since)
+    return 0
+
+
+def _is_unused(path: Path) -> bool:
+    """True if the file has never had the copy of a view. An interrupted restore leaves such files."""
+    head = Head.decode(_row(path, HEAD))
+    if head is None or head.version != FORMAT:
+        return False
+    with contextlib.suppress(FileNotFoundError):  # SQLite may have dropped a corrupt log
+        if head.number < int.from_bytes(path.with_suffix(".written").read_bytes()):
+            return False
+    return head.stamp is None or not head.stamp.view.seq
+
+
+def _row(path: Path, key: bytes) -> bytes | None:
+    if exists(path):
+        with contextlib.suppress(*FAILURES), contextlib.closing(database.connect(path)) as db:
+            for (value,) in db.execute("SELECT value FROM rows WHERE key = ?", (key,)).fetchall():
+                return value if type(value) is bytes else None
+    return None
