@@ -155,6 +155,12 @@ class Cluster:
         process.terminate()
         assert process.wait(LIMIT_S) == 0, self.logs()
 
+    def kill(self, name: str) -> None:
+        """Let a node crash."""
+        process = self._processes.pop(name)
+        process.kill()
+        process.wait()
+
     @contextlib.contextmanager
     def paused(self, name: str) -> Iterator[None]:
         """A node stands still inside the block."""
