@@ -28,6 +28,7 @@ import threading
 import time
 from collections import ChainMap
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
 from itertools import chain
 from pathlib import Path
 from typing import Any, BinaryIO
@@ -66,6 +67,16 @@ class _Foreign(Unusable):
     """The file is intact, and belongs to another node."""
 
 
+@dataclass(slots=True)
+class _Rewritten:
+    """``NAME.db.new`` is complete. It may be the only copy of the blocks, so it must not be written again."""
+
+    lost: Sequence[bytes]  #: the blocks that it lacks
+    cause: str
+    is_own: bool  #: The file that it replaces is this node's.
+    set_aside: Path | None = None  #: where that file is now
+
+
 class StoreFile:
     """Call ``read`` or ``create`` first. From the first ``put`` on, only the thread uses the file."""
 
@@ -96,6 +107,7 @@ class StoreFile:
         self._verifier, self._check_at = Verifier(), time.monotonic() + CHECK_S
         self._problem = ""  # the last one that was logged
         self._suspect: _Work | None = None  # its last attempt has failed
+        self._rewritten: _Rewritten | None = None  # until it has its name
         self._kept_for: WriteRows | None = None  # so that its repetition makes no second file
         self._log_may_have_gap = True  # a sync may have failed before this start
         self._is_name_unsynced = False  # a power cut could bring the previous file back
@@ -224,6 +236,7 @@ class StoreFile:
         work = self._work.get()
         while work is not None:
             try:
+                self._install()
                 with contextlib.closing(self._connect()) as db, self._open_written() as written:
                     opened = self._inodes()
                     while work is not None:
@@ -318,7 +331,8 @@ class StoreFile:
             self._report("write_failed", error)
             return False
         db.close()
-        self._install(lost, "it was deleted or replaced", is_own=found[0] == opened[0])
+        self._rewritten = _Rewritten(lost, "it was deleted or replaced", is_own=found[0] == opened[0])
+        self._install()
         return True
 
     def _repair(self, cause: Exception) -> None:
@@ -332,7 +346,8 @@ class StoreFile:
                         raise
                     db = None
                 lost = self._copy(db)
-            self._install(lost, str(cause), is_own=True)
+            self._rewritten = _Rewritten(lost, str(cause), is_own=True)
+            self._install()
         except FAILURES as error:
             self._report("write_failed", error)
 
@@ -359,20 +374,22 @@ class StoreFile:
             raise
         return lost
 
-    def _install(self, lost: Sequence[bytes], cause: str, is_own: bool) -> None:
-        """Replace the file by ``NAME.db.new``. No connection is open."""
+    def _install(self) -> None:
+        """Replace the file by ``NAME.db.new``, if that is waiting. No connection is open. It can be repeated."""
+        if (new := self._rewritten) is None:
+            return
         if self._is_abandoned:
             raise OSError(errno.ECANCELED, "the node has stopped")
-        path = self._set_aside()
+        new.set_aside = self._set_aside() or new.set_aside
         log_of(self._file).unlink(missing_ok=True)
         self._path(".db.new").replace(self._file)
-        self._blocks.difference_update(lost)
-        self._suspect, self._is_name_unsynced = None, True
-        _log.error("copy_rewritten", path=str(self._file), error=cause, lost_blocks=len(lost))
+        self._blocks.difference_update(new.lost)
+        self._rewritten, self._suspect, self._is_name_unsynced = None, None, True
+        _log.error("copy_rewritten", path=str(self._file), error=new.cause, lost_blocks=len(new.lost))
         if self.on_room is not None:
-            self.on_room(self._room, lost)
-        if path is not None and is_own:
-            self.on_set_aside(path)
+            self.on_room(self._room, new.lost)
+        if new.set_aside is not None and new.is_own:
+            self.on_set_aside(new.set_aside)
 
     def _keep(self, db: sqlite3.Connection) -> None:
         """Copy the file for an operator. It stays in use meanwhile, so that a crash leaves the node its copy."""

@@ -1,11 +1,13 @@
 """A running node finds what has happened to its file, and loses no more than is unreadable."""
 
+import errno
 import os
 import queue
 import shutil
 import sqlite3
 import threading
 from contextlib import closing
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -127,6 +129,25 @@ def test_a_deleted_file_stays_open_while_the_disk_has_no_room_for_a_new_one(node
         until(lambda: len(attempts) > 2, "several attempts")
         assert node.do(ReadBlock("states", FIRST)) == BLOCKS[FIRST]
     assert node.found_by_next_start() == BLOCKS
+
+
+@pytest.mark.parametrize("is_replaced", [False, True], ids=["deleted", "replaced"])
+def test_a_rename_that_fails_is_repeated_with_the_same_copy(node, monkeypatch, is_replaced):
+    def fails_at_first(path, target, replace=Path.replace):
+        if len(attempts) < 5:
+            attempts.append(path)
+            raise OSError(errno.EIO, os.strerror(errno.EIO))
+        return replace(path, target)
+
+    attempts = []
+    monkeypatch.setattr(Path, "replace", fails_at_first)
+    if is_replaced:
+        StoreFile(node.path.parent, "other", "c", 2).create(Copy())
+        os.replace(node.path.with_name("other.db"), node.path)
+    else:
+        node.path.unlink()
+    until(lambda: node.file._is_name_unsynced, "the new file")
+    assert (node.found_by_next_start(), node.lost) == (BLOCKS, [])
 
 
 def test_a_copy_that_cannot_fit_is_not_begun(node, monkeypatch):
