@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import contextlib
 import os
+import signal
 import tempfile
+import threading
 import time
 from collections.abc import Collection, Iterator
 from dataclasses import replace
 from pathlib import Path
-from typing import IO, NamedTuple
+from typing import IO, Any, NamedTuple
 
 from vsync.backup.file import FACTS, STATES, Progress, Writer, no_progress
 from vsync.backup.node_copy import NodeCopy
@@ -95,11 +97,34 @@ def _new_file(path: Path) -> Iterator[IO[bytes]]:
     """The name is unique, because a periodic job may start again before its previous run has finished."""
     file = tempfile.NamedTemporaryFile(dir=path.parent, prefix=".vsync-backup-", delete=False)  # noqa: SIM115
     try:
-        with file:
+        with file, _deleted_at_signal(Path(file.name)):
             os.fchmod(file.fileno(), 0o600)
             yield file
     finally:
         Path(file.name).unlink(missing_ok=True)
+
+
+@contextlib.contextmanager
+def _deleted_at_signal(path: Path) -> Iterator[None]:
+    """A job with a time limit would otherwise leave a large and secret file behind each time."""
+
+    def delete(number: int, frame: object) -> None:
+        with contextlib.suppress(OSError):
+            path.unlink()
+        signal.signal(number, previous[number])
+        signal.raise_signal(number)
+
+    previous: dict[int, Any] = {}
+    try:
+        if threading.current_thread() is threading.main_thread():
+            for number in (signal.SIGTERM, signal.SIGHUP):
+                if (handler := signal.getsignal(number)) not in (signal.SIG_IGN, None):
+                    previous[number] = handler
+                    signal.signal(number, delete)
+        yield
+    finally:
+        for each, handler in previous.items():
+            signal.signal(each, handler)
 
 
 class _States:

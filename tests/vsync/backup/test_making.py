@@ -4,6 +4,9 @@ import contextlib
 import json
 import os
 import shutil
+import signal
+import subprocess
+import sys
 import tempfile
 from dataclasses import replace
 from pathlib import Path
@@ -121,6 +124,18 @@ def test_a_restore_has_the_states_with_their_owners_and_they_are_lost(capsys, mo
         accept_loss(node)
         assert [text_of(node, name) for name in ("log", "other")] == [b"abc", b"a"]
         assert is_kept("saved")
+
+
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP], ids=lambda number: number.name)
+def test_a_signal_leaves_no_unfinished_file(number):
+    program = f"""
+import pathlib, signal, vsync.backup.making
+signal.signal({number}, signal.SIG_DFL)
+with vsync.backup.making._new_file(pathlib.Path("saved")):
+    signal.raise_signal({number})
+"""
+    assert subprocess.run([sys.executable, "-c", program], check=False).returncode == -number
+    assert os.listdir() == []
 
 
 def test_a_backup_replaces_only_a_backup_of_its_own_cluster():
