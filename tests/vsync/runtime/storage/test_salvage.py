@@ -146,6 +146,17 @@ def test_rows_without_a_checksum_count_only_while_the_sum_is_right(facts):
     assert (saved.rows, "0.7.0" in saved.gaps) == (dict(list(FACTS.items())[:900]), True)
 
 
+def test_a_corrupt_file_of_the_last_release_is_kept_although_no_row_can_be_trusted(facts):
+    execute(facts, "CREATE TABLE former AS SELECT key, value FROM rows")
+    for statement in ("DROP VIEW rows", "DROP TABLE checked_rows", "ALTER TABLE former RENAME TO rows", "VACUUM"):
+        execute(facts, statement)
+    change(facts, b"value 0950.", b"value 0951.")
+    before = facts.read_bytes()
+    assert StoreFile(facts.parent, "facts", "c", 1).read().stamp is None
+    saved = saved_in(kept := facts.with_name("facts.db.unusable"))
+    assert (saved.rows, "0.7.0" in saved.gaps, kept.read_bytes()) == ({}, True, before)
+
+
 @pytest.mark.parametrize("content", [b"", b"corrupt" * 1000])
 def test_a_file_that_is_no_database_has_only_gaps(tmp_path, content):
     (path := tmp_path / "states.db.unusable").write_bytes(content)
