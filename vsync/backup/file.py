@@ -140,7 +140,7 @@ def _checksum(previous: bytes, body: bytes) -> bytes:
 
 
 def is_standard_input(path: str) -> bool:
-    """True for ``-``, unless that is an existing file: ``vsync backup -`` writes one."""
+    """True for ``-``, unless that is an existing file: ``vsync backup -`` of 0.7.0 has written one."""
     return path == "-" and not os.path.exists(path)
 
 

@@ -48,6 +48,13 @@ def daemon_options(command: Callable[..., Any]) -> Callable[..., Any]:
     return url_option(command)
 
 
+def output_file(_context: click.Context, _argument: click.Parameter, text: str) -> str:
+    """Refuse ``-``. Its caller expects the data on standard output, and would keep our message as its only copy."""
+    if text == "-":
+        raise click.BadParameter("this command cannot write to standard output; name a file")
+    return text
+
+
 def listen_address(text: str) -> tuple[str, int]:
     """Return host and port of ``--listen``. An IPv6 address keeps its brackets."""
     match = re.fullmatch(LISTEN, text)

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from vsync.cli.options import daemon_options, print_json
+from vsync.cli.options import daemon_options, output_file, print_json
 from vsync.client.client import Client, connect
 from vsync.helpers.accounts import user_and_group
 from vsync.helpers.files import replace_file
@@ -75,7 +75,7 @@ def _cells(row: StateRow) -> tuple[object, ...]:
 
 @states.command()
 @click.argument("name")
-@click.argument("file")
+@click.argument("file", callback=output_file)
 @daemon_options
 def export(name: str, file: str, url: str | None, as_json: bool) -> int:
     """Write the state NAME, with all confirmed writes, its owner and its permissions, to FILE.

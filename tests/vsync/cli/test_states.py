@@ -170,6 +170,12 @@ def test_an_export_replaces_no_pipe(node, command):
     assert Path("pipe").is_fifo()
 
 
+def test_neither_an_export_nor_a_backup_takes_a_dash_for_a_file(node, command):
+    command("export", "log", "-", code=2)
+    assert run(["backup", "-"]) == 2
+    assert not Path("-").exists()
+
+
 def test_the_listing(node, command):
     head, row = map(str.split, command("ls").out.splitlines())
     assert head == ["NAME", "OWNER", "MODE", "SIZE", "LOG", "VERSION", "STATE"]

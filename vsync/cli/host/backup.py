@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from vsync.cli.host.common import listen_option, node_options, opened_place, report_invitations, report_node, tell
-from vsync.cli.options import EXIT_ERROR, daemon_options, print_json
+from vsync.cli.options import EXIT_ERROR, daemon_options, output_file, print_json
 from vsync.cli.progress import shown_progress
 from vsync.client.client import connect
 from vsync.errors import ConfigError
@@ -29,7 +29,7 @@ _RECOVER = (
 
 
 @click.command()
-@click.argument("file")
+@click.argument("file", callback=output_file)
 @click.option("--dir", "folder", metavar="DIR", help="Connect to the node whose files are in this directory.")
 @daemon_options
 def backup(file: str, folder: str | None, url: str | None, as_json: bool) -> int:
