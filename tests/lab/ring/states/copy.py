@@ -5,13 +5,20 @@ Each write has a unique number. The list begins with a number of the program who
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Container, Mapping
+from contextlib import suppress
 from io import BytesIO
+from typing import NamedTuple
 
 import msgpack
 
+from tests.lab.ring.states.plan import DICTIONARY
 from vsync.replicas.entries import Entries, change
 from vsync.replicas.link import Machine
+from vsync.services.states.catalog import Catalog
+from vsync.services.states.service import generation_text
+from vsync.services.states.state import LOG
+from vsync.store.blocks import key_of, place_of
 
 PLAIN, INVALID, RISKY = "plain", "invalid", "risky"  #: ``apply`` raises nowhere, everywhere, or if it is fragile
 
@@ -69,3 +76,35 @@ class DictionaryCopy(Entries):
     def load(self, state: bytes) -> None:
         super().load(state)
         self.numbers = [key for key, _ in msgpack.Unpacker(BytesIO(state))]
+
+
+class Stored(NamedTuple):
+    """A state in a file or on a disk. The writes in its log have no outcome."""
+
+    generation: str
+    numbers: list[int]
+
+
+def stored_copies(
+    rows: Mapping[bytes, bytes], read: Callable[[bytes], bytes | None], names: Container[str]
+) -> dict[str, Stored]:
+    """Return those of these states whose newest checkpoint and log are intact."""
+    found = {}
+    for name, state in Catalog(rows).states.items():
+        if name not in names or not state.exists:
+            continue
+        newest = state.checkpoints[-1]
+        keys = [*(pieces := state.keys_of(newest.upload)), *state.keys_of(LOG, newest.base)]
+        blocks = [data for key in keys if (data := read(key)) is not None and key_of(place_of(key), data) == key]
+        if len(blocks) < len(keys):
+            continue
+        copy = DictionaryCopy(0, bool) if name.startswith(DICTIONARY) else ListCopy(0, bool, False)
+        copy.machine.load(b"".join(blocks[: (split := len(pieces) - newest.extra)]))
+        writes = list(msgpack.Unpacker(BytesIO(b"".join(blocks[split : len(pieces)]))))
+        for index, writer, _, _, batch in msgpack.Unpacker(BytesIO(b"".join([*blocks[len(pieces) :], state.tail]))):
+            writes += batch if writer and index > newest.base else ()
+        for write in writes:
+            with suppress(Rejected):
+                copy.machine.apply(write)
+        found[name] = Stored(generation_text(state), copy.numbers)
+    return found

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from functools import cached_property, partial
 from random import Random
 
@@ -11,7 +11,7 @@ from tests.lab.ring.simulator.host import SimNode
 from tests.lab.ring.simulator.machine import FULL, HUNG
 from tests.lab.ring.states.copy import RISKY, ListCopy
 from tests.lab.ring.states.plan import REPLICA
-from tests.lab.ring.states.program import Program
+from tests.lab.ring.states.program import Call, Program
 from tests.lab.ring.states.world import World
 from vsync.store.blocks import PLENTY, RESERVE_BYTES
 from vsync.store.copies import EMPTY
@@ -222,6 +222,89 @@ class Episodes(Faults):
             world.insist("a return", partial(_sees, host, rest[0]))
         world.met["nodes have diverged"] += 1
         self._work()
+
+    def rescue(self) -> None:
+        """Most disks are lost some time after a backup. The operator follows the manual, but may be too early."""
+        world, rng, backups = self.world, self._disk_rng, self.world.backups
+        self.mend()
+        if self.cluster.options.quorum.policy != "majority" or world.plan.diskless or self.has_changed_nodes:
+            return
+        self.finish(backups.back_up(self.hosts[0]))
+        rest = self.others(gone := self.majority())
+        self._busy()
+        if (how := rng.choice(["", "hung", "apart", "ahead", "ahead"])) == "hung":
+            self.spoil(rest, HUNG)
+        elif how and rest:
+            self.isolate(rest, is_ahead=how == "ahead")
+            if rng.random() < 0.5:
+                self.finish(backups.back_up(rest[0], rng.random() < 0.3))
+        for _ in range(rng.randint(1, 3)):
+            self._attempt(gone[0], 1)
+            if rng.random() < 0.6:
+                self.finish(backups.back_up(gone[0], rng.random() < 0.5))
+        self.kill(rng.choice([gone, self.hosts]))
+        for host in gone:
+            host.corrupt_file(world.store) if rng.random() < 0.3 else host.lose_copies()
+        self.guarantee.copy_lost()
+        self.heal()
+        self.repair(self.hosts)
+        self.start(rng.sample(self.hosts, 1))
+        if rng.random() < 0.3:
+            backups.recover(world.running()[0])
+        self.start(self.hosts)
+        if rng.random() < 0.4:
+            self.finish(backups.back_up(self.hosts[0], replaces=True))
+        options = rng.choice([(), (), ("--use", "disks")])
+        self._repeat(lambda: backups.recover(self.hosts[0], [*backups.files, *backups.set_aside()], *options))
+        self.finish(backups.back_up(self.hosts[0], rng.random() < 0.7))
+        self._work()
+
+    def isolate(self, some: list[SimNode], is_ahead: bool) -> None:
+        """``is_ahead``: they take writes with them that no other disk has, and whose programs have died."""
+        world, others = self.world, self.others(some)
+        writers = [world.program_at(some[0], is_new=True) for _ in range(3 * is_ahead)]
+        reads = [world.call(each, "read") for each in writers]
+        world.wait(0.5, lambda: all(each.outcome for each in reads))
+        self.spoil(others if is_ahead else (), HUNG)
+        for each in [each for each in writers if each in world.programs]:
+            world.call(each, "write")
+        world.wait(0.05)
+        self.split(some)
+        for each in writers:
+            each.kill()
+        self.kill(others if is_ahead else ())
+        self.repair(others)
+        self.start(others)
+
+    def revert(self) -> None:
+        """Without a loss, an operator replaces a state by that of a backup while programs write."""
+        backups = self.world.backups
+        self.mend()
+        self.finish(backups.back_up(self.hosts[0]))
+        self._busy()
+        for path, states in list(backups.files.items())[-1:]:
+            for name in list(states)[-1:]:
+                self.finish(backups.recover(self.hosts[0], [path], "--state", name))
+        self._work()
+
+    def finish(self, call: Call) -> None:
+        """Wait for a call."""
+        self.world.insist(call.name, lambda: call.outcome)
+
+    def _repeat(self, command: Callable[[], Call]) -> None:
+        """A power cut may interrupt the first attempt. The command must then succeed if it is repeated."""
+        calls = [command()]
+        if self._disk_rng.random() < 0.3:
+            self.world.wait(self._disk_rng.uniform(0, 0.3))
+            self.world.until_step()
+            self.kill(self._some())
+            self.start(self.hosts)
+
+        def again() -> None:
+            if calls[-1].outcome:
+                calls.append(command())
+
+        self.world.insist(calls[0].name, lambda: calls[-1].outcome in ("ok", "nothing to do"), again)
 
     def _are_ready(self) -> bool:
         """As ``vsync status`` shows it."""

@@ -10,6 +10,7 @@ STATE-EMPTY    Each generation but the first follows from a deletion, or from a 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import takewhile
 from typing import NamedTuple
 
 from tests.lab.ring.groups.histories import generation_order
@@ -32,6 +33,7 @@ class Ledger:
         self.sequences: dict[str, list[int]] = {}  #: by generation: the longest copy, without outcomes
         self.permits = 1  #: how many further generations may begin
         self.has_deletions = False  #: One has been asked for.
+        self.has_replacements = False  #: An operator has asked for a file's copy, even without a loss.
         self._newest = ""
         self._deleted: set[str] = set()
         self._refused: set[int] = set()
@@ -70,6 +72,21 @@ class Ledger:
         for number in copy[: copy.index(write) + 1 if write else before.length if is_same else 0]:
             if self._outcomes.setdefault((generation, abs(number)), number > 0) != (number > 0):
                 raise self._broken("RESULT", f"{who} has an answer with the other outcome of {abs(number)}")
+
+    def saved(self, who: object, before: Known, generation: str, copy: Sequence[int]) -> None:
+        """A backup that says that it is confirmed has this copy. Without a ``generation`` it has none."""
+        if not generation and self.has_deletions:
+            return
+        if generation:
+            self.sees(who, generation, copy)
+        is_older = generation_order(generation) < generation_order(before.generation)
+        if is_older or (generation == before.generation and (before.is_deleted or len(copy) < before.length)):
+            raise self._broken("BACKUP", f"{who} has saved {copy} in {generation!r} after {before}")
+
+    def confirmed(self, generation: str, copy: Sequence[int]) -> list[int]:
+        """Return the first writes of a copy, as far as a program has seen the same ones."""
+        pairs = zip(map(abs, copy), self.sequences.get(generation, ()), strict=False)
+        return [own for own, _ in takewhile(lambda pair: pair[0] == pair[1], pairs)]
 
     def applied_unseen(self, who: object, generation: str, copy: Sequence[int], write: int) -> None:
         """A write has raised ``ResultLost``, which says that it was applied."""

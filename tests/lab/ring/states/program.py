@@ -78,7 +78,8 @@ class Program:
     def look(self) -> None:
         """Show its copy to the ledger, as ``peek`` could."""
         seen = self.generation, len(self.copy.numbers), id(self.copy.numbers)
-        if self.generation and seen != self._looked_at:
+        # An imported checkpoint has writes, which are applied before the member names the new generation.
+        if self.generation and seen != self._looked_at and not self.driver.calls.member.feed.is_loading:
             self._looked_at = seen
             self.judge(self.ledger.sees, self, self.generation, self.copy.numbers)
 
@@ -171,6 +172,8 @@ class Program:
 
     def _check_error(self, error: BaseException | None) -> None:
         world, code = self.world, getattr(error, "code", "")
+        if self.ledger.has_replacements and "resumed or replaced during this write" in str(error):
+            return
         if isinstance(error, StateLost) or code == "no_state_dir":
             world.guarantee.refused(code or "outdated", f"{self}: {error}")
         elif not (

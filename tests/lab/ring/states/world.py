@@ -15,6 +15,7 @@ from tests.lab.ring.disks.stage import Stage
 from tests.lab.ring.groups.sessions import SessionsPlugin
 from tests.lab.ring.simulator.host import SimNode
 from tests.lab.ring.simulator.machine import SetAside
+from tests.lab.ring.states.backups import Backups
 from tests.lab.ring.states.connection import RETRY, Connection
 from tests.lab.ring.states.copy import INVALID, PLAIN, RISKY
 from tests.lab.ring.states.last_copies import LastCopies
@@ -65,7 +66,8 @@ class World(Stage):
         self.has_had_full_disks = False
         self.final_outcomes = (*self.final_outcomes, *["quota"] * (MB in plan.budgets))
         self._catalogs: dict[Stamp, dict[bytes, bytes]] = {}
-        self.last_copies = LastCopies(self.cluster, self._must_survive)
+        self.last_copies = LastCopies(self.cluster, self.must_survive)
+        self.backups = Backups(self)
         self._chore: Call | None = None
         self.cluster.trace.subscribe(Noted, self._noted)
 
@@ -74,6 +76,7 @@ class World(Stage):
         self._trace = None
         for program in self.programs:
             program.runtime.halt()
+        self.backups.close()
 
     # -- the nodes
 
@@ -93,9 +96,13 @@ class World(Stage):
         if host.has_state_dir and room < PLENTY:
             self.rooms[host], self.has_had_full_disks = room, True
 
-    def _must_survive(self, name: str) -> bool:
-        is_covered = name.endswith(f"-{self.guarantee.era}") and not self.guarantee.gaps
-        return is_covered and not self.ledgers[name].has_deletions
+    def is_covered(self, name: str) -> bool:
+        """True if what anybody is told now about this state must be true."""
+        return name.endswith(f"-{self.guarantee.era}") and not self.guarantee.gaps
+
+    def must_survive(self, name: str) -> bool:
+        """True if it is covered, and nobody has asked for its deletion."""
+        return self.is_covered(name) and not self.ledgers[name].has_deletions
 
     def _given_up(self, node: SimNode, file: SetAside) -> None:
         self.met["file given up"] += 1
@@ -176,15 +183,16 @@ class World(Stage):
 
     def call(self, program: Program, verb: str, limit: int | None = None, kind: str = PLAIN) -> Call:
         """Start a read, a write or a ``resume``, with a timeout of ``limit`` µs."""
-        return self._start(program, verb, program.call(verb, limit and limit / SECOND, kind))
+        return self.start(program, verb, program.call(verb, limit and limit / SECOND, kind))
 
     def command(self, host: SimNode, verb: str) -> Call:
         """Start a command."""
         program = self.program_at(host, is_new=True)
         program.is_closing = True
-        return self._start(program, verb, program.recover() if verb == "recover" else program.command(verb))
+        return self.start(program, verb, program.recover() if verb == "recover" else program.command(verb))
 
-    def _start(self, program: Program, verb: str, flow: Coroutine[Any, Any, str]) -> Call:
+    def start(self, program: Program, verb: str, flow: Coroutine[Any, Any, str]) -> Call:
+        """Start a flow that returns its outcome."""
         call = Call(f"{verb} {program.ledger.name}")
         self.calls[call] = program
 
@@ -212,6 +220,9 @@ class World(Stage):
 
     def _act(self, hosts: Sequence[SimNode]) -> None:
         rng, host = self.rng, self.rng.choice(hosts or self.running() or list(self.cluster.nodes.values()))
+        if "backups" in self.plan.traits and rng.random() < 0.1:
+            self.backups.back_up(host, rng.random() < 0.5) if rng.random() < 0.8 else self.backups.recover(host)
+            return
         trait = rng.choice(
             ["invalid", "risky", "kill", "close", "disconnect", "stall", "delete", "discard", "stuck"]
         )
@@ -257,6 +268,9 @@ class World(Stage):
         """Decide about a loss that a program has reported."""
         if self.guarantee.is_reported and self._chore not in self.calls:
             self.guarantee.is_reported = False
+            if "backups" in self.plan.traits and self.rng.random() < 0.7:
+                self._chore = self.backups.recover(desk)
+                return
             verb = self.rng.choice(["resume", "resume", "recover", "accept_loss", "delete"])
             if verb != "resume":
                 self._chore = self.command(desk, verb)
