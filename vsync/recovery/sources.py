@@ -75,6 +75,8 @@ class Source:
     cluster: str = ""  #: Its name, and its id after a slash. Either may be unknown.
     made: int | None = None  #: seconds since 1970
     notes: list[str] = field(default_factory=list)  #: what it may lack, for people
+    is_confirmed: bool = False  #: It is a backup that has no unconfirmed entry.
+    stored: dict[str, State] = field(default_factory=dict)  #: the rows of its ``states``, if it is a store
     states: dict[str, StateCopy] = field(default_factory=dict)
     facts: dict[bytes, bytes] = field(default_factory=dict)  #: only the rows that can be installed
     ages: dict[str, Age] = field(default_factory=dict)  #: by store
@@ -132,7 +134,7 @@ def read_disks(client: Client) -> Found:
     found = Found(Source(DISKS, DISKS), has_facts=FACTS in node.names, is_older=node.is_older)
     if not node.is_older:
         found.catalog = catalog = Catalog(node.store(STATES).rows)
-        states = {name: state for name, state in catalog.states.items() if state.exists}
+        found.disks.stored = states = {name: state for name, state in catalog.states.items() if state.exists}
         found.disks.states = {name: _copy_of(state) for name, state in states.items()}
         found.lost_states = {name for name, state in states.items() if state.doubt}
         doubt = catalog.doubt or next((states[name].doubt for name in sorted(found.lost_states)), "")
@@ -251,7 +253,7 @@ class _Files:
     def _backup(self, path: str, label: str) -> Source:
         saved = self._stack.enter_context(open_backup(path, self._progress))
         cluster = saved.cluster or (saved.managed.cluster if saved.managed else "")
-        source = Source(label, BACKUP, cluster, saved.made)
+        source = Source(label, BACKUP, cluster, saved.made, is_confirmed=not saved.own_copy)
         if saved.own_copy:
             source.notes.append(f"it is only one node's own copy: {saved.own_copy}")
         _add_stores(source, saved.stores, is_verified=True)
@@ -323,6 +325,7 @@ def _copy_of(state: State) -> StateCopy:
 
 def _add_states(source: Source, catalog: Catalog, read_block: _ReadBlock, is_verified: bool) -> None:
     """The older checkpoint and its log have the same writes as the newer one."""
+    source.stored = catalog.states
     for name, state in catalog.states.items():
         for checkpoint in reversed(state.checkpoints):
             keys = *state.keys_of(checkpoint.upload), *state.keys_of(LOG, checkpoint.base)
