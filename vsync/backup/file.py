@@ -1,8 +1,8 @@
 """The backup file. It is text, so that password managers and editors do not damage it.
 
-Format 3 is a sequence of *portions* between two labels. Each is a msgpack array and its checksum, in base64, and
-ends with a full stop. Whitespace does not count. A checksum also covers the previous one, so no portion can be
-removed or moved unnoticed, and a file without the last one is truncated::
+Format 3 is a sequence of *portions* between two labels. Each has the random id of the backup, its own number, a
+msgpack array and a checksum, in base64, and ends with a full stop. Whitespace does not count. So no portion can be
+removed or moved unnoticed, and each can be verified although others are corrupt::
 
     "head"      when it was made, the cluster's id, the ring number, and the managed part or nil
     "rows"      the name of a store, and some of its rows
@@ -20,10 +20,12 @@ import errno
 import hashlib
 import os
 import re
+import secrets
 import stat
+import struct
 import sys
 import tempfile
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import chain
@@ -36,7 +38,8 @@ from vsync.errors import ConfigError
 from vsync.helpers.files import as_text, open_to_read, read_piece, too_large
 from vsync.helpers.pasted_keys import may_be_secret
 from vsync.helpers.shapes import COUNT, either, unpacked
-from vsync.services.states.catalog import Catalog
+from vsync.services.states.catalog import BLOCK, Catalog
+from vsync.services.states.whole_states import without_incomplete
 from vsync.store.blocks import KEY_BYTES, key_of, place_of
 from vsync.store.copies import STAMP_SHAPE, Stamp
 from vsync.store.saved import SavedStore
@@ -51,6 +54,9 @@ _LONGEST_PORTION = 16 << 20  # as text. A block has at most 1 MiB, and the manag
 _SUM_BYTES, _COLUMNS, _BLANKS = 16, 76, b" \t\r\n"
 _BEGIN = re.compile(rb"-----BEGIN VSYNC BACKUP ([0-9]{1,6})-----")
 _CORRUPT = "it is corrupt or incomplete; use an unaltered copy"
+_CORRUPT_PORTION = f"{_CORRUPT}, or add --skip-unreadable to restore what is intact"
+_SEVERAL = "it contains several backups; keep only the newest one in the file"
+_PLACE = struct.Struct("!8sI")  # the id of the backup, and the number of the portion
 _SHAPES = {
     "head": (range(1 << 36), str, COUNT, either(None, bytes)),
     "rows": (str, [(lambda key: type(key) is bytes and bool(key), bytes)]),
@@ -70,13 +76,14 @@ def no_progress(done: int, total: int) -> None:
 class SavedBackup:
     """The contents of a backup of any format."""
 
-    made: int  #: seconds since 1970
+    made: int  #: seconds since 1970. 0 if the head is corrupt
     cluster: str  #: the name and the id, as exports have them. Empty in the formats 1 and 2
     ring: int  #: the number of the node's last primary view
     own_copy: str  #: why it is only a node's own copy, for people. Empty if it has all confirmed changes
     managed: Backup | None  #: what ``vsync restore`` needs. A static cluster and a partial backup have none
     #: A store that the backup lacks is absent. Blocks can be read while the backup is open.
     stores: Mapping[str, SavedStore] = field(repr=False)
+    is_corrupt: bool = False  #: Only with ``skips``. The stores have what is intact, and their ``gaps`` say so.
 
 
 # -- writing ---------------------------------------------------------------------------------------------------
@@ -86,7 +93,7 @@ class Writer:
     """Writes format 3. Call ``head`` first, and ``end`` last. The methods raise ``OSError``."""
 
     def __init__(self, file: IO[bytes]) -> None:
-        self._file, self._sum = file, b""
+        self._file, self._id, self._number = file, secrets.token_bytes(8), 0
 
     def head(self, made: int, cluster: str, ring: int, managed: Backup | None) -> None:
         """See ``SavedBackup``."""
@@ -111,12 +118,12 @@ class Writer:
 
     def mark(self) -> Callable[[], None]:
         """Return a function that removes all that is added from now on."""
-        offset, checksum = self._file.tell(), self._sum
+        offset, number = self._file.tell(), self._number
 
         def undo() -> None:
             self._file.seek(offset)
             self._file.truncate()
-            self._sum = checksum
+            self._number = number
 
         return undo
 
@@ -126,14 +133,14 @@ class Writer:
         self._file.write(f"-----END VSYNC BACKUP {VERSION}-----\n".encode())
 
     def _add(self, *fields: Any) -> None:
-        body = msgpack.packb(fields)
-        self._sum = _checksum(self._sum, body)
-        text = base64.b64encode(body + self._sum)
+        self._number += 1
+        data = _PLACE.pack(self._id, self._number) + msgpack.packb(fields)
+        text = base64.b64encode(data + _checksum(data))
         self._file.write(b"\n".join([text[at : at + _COLUMNS] for at in range(0, len(text), _COLUMNS)]) + b".\n")
 
 
-def _checksum(previous: bytes, body: bytes) -> bytes:
-    return hashlib.sha256(previous + body).digest()[:_SUM_BYTES]
+def _checksum(data: bytes) -> bytes:
+    return hashlib.sha256(data).digest()[:_SUM_BYTES]
 
 
 # -- reading ---------------------------------------------------------------------------------------------------
@@ -145,10 +152,13 @@ def is_standard_input(path: str) -> bool:
 
 
 @contextlib.contextmanager
-def open_backup(path: str | os.PathLike[str], progress: Progress = no_progress) -> Iterator[SavedBackup]:
+def open_backup(
+    path: str | os.PathLike[str], progress: Progress = no_progress, skips: bool = False
+) -> Iterator[SavedBackup]:
     """Open a file, a pipe or standard input (``-``), and verify all of it. Raises ``ConfigError``.
 
     The rows are kept in memory, and the blocks stay in the file. A pipe is copied to an unnamed temporary file.
+    ``skips``: leave out the corrupt portions of format 3, instead of refusing the file.
     """
     if may_be_secret(path := os.fspath(path)):
         raise ConfigError(
@@ -158,7 +168,7 @@ def open_backup(path: str | os.PathLike[str], progress: Progress = no_progress) 
     source = "standard input" if is_standard_input(path) else path
     with contextlib.ExitStack() as stack:
         try:
-            saved = _load(path, stack, progress)
+            saved = _load(path, stack, progress, skips)
         except OSError as e:
             raise ConfigError(f"{source} cannot be read: {e.strerror}") from None
         except ValueError as e:
@@ -166,7 +176,7 @@ def open_backup(path: str | os.PathLike[str], progress: Progress = no_progress) 
         yield saved
 
 
-def _load(path: str, stack: contextlib.ExitStack, progress: Progress) -> SavedBackup:
+def _load(path: str, stack: contextlib.ExitStack, progress: Progress, skips: bool) -> SavedBackup:
     descriptor, size = None, 0
     if not is_standard_input(path):
         stack.callback(os.close, opened := open_to_read(path))
@@ -185,9 +195,9 @@ def _load(path: str, stack: contextlib.ExitStack, progress: Progress) -> SavedBa
         raise ValueError(f"it has format {int(label[1])}; install the release that wrote it, or a later one")
     rest: Iterator[bytes] = chain([start[label.end() :]], pieces)
     if descriptor is not None:
-        return _load_portions(_Portions(rest, label.end()), descriptor, lambda done: progress(done, size))
+        return _load_portions(_Portions(rest, label.end(), skips), descriptor, lambda done: progress(done, size))
     copy = stack.enter_context(tempfile.TemporaryFile())  # noqa: SIM115
-    return _load_portions(_Portions(_copied(rest, copy), 0), copy.fileno(), lambda done: progress(done, 0))
+    return _load_portions(_Portions(_copied(rest, copy), 0, skips), copy.fileno(), lambda done: progress(done, 0))
 
 
 def _at_least(pieces: Iterator[bytes], size: int) -> bytes:
@@ -226,62 +236,107 @@ def _no_block(key: bytes) -> None:
 class _Portions:
     """The portions after the first label. ``offset`` is the place of the next one in the file."""
 
-    def __init__(self, pieces: Iterator[bytes], offset: int) -> None:
-        self.offset = offset
-        self._pieces, self._text, self._sum = pieces, bytearray(), b""
+    def __init__(self, pieces: Iterator[bytes], offset: int, skips: bool) -> None:
+        self.offset, self.skips = offset, skips
+        self.has_gaps = False
+        self._pieces, self._text = pieces, bytearray()
+        self._id, self._number = b"", 0  # of the backup, and of the last portion
 
-    def take(self) -> Any:
-        """Return the fields of the next one. Raises ``ValueError``."""
+    def __iter__(self) -> Iterator[tuple[Any, tuple[int, int]]]:
+        """Yield the fields of each intact one, and the length and offset of its text. Raises ``ValueError``."""
+        while (text := self._next_text()) is not None:
+            if _BEGIN.search(text):
+                raise ValueError(_SEVERAL)
+            try:
+                body, backup_id, number = _decoded(text)
+                fields = unpacked(body, _PORTION)
+            except (ValueError, TypeError):
+                fields = None
+            if fields is None or self._id not in (b"", backup_id) or number <= self._number:
+                self.note_gap()
+                continue
+            if number > self._number + 1:
+                self.note_gap()
+            self._id, self._number = backup_id, number
+            yield fields, (len(text), self.offset - len(text) - 1)
+            if fields[0] == "end":
+                if _BEGIN.search(bytes(self._text) + _at_least(self._pieces, _PIECE)):
+                    raise ValueError(_SEVERAL)
+                return
+        self.note_gap()
+
+    def note_gap(self) -> None:
+        """Raises ``ValueError``, unless the caller can do without some portions."""
+        if not self.skips:
+            raise ValueError(_CORRUPT_PORTION)
+        self.has_gaps = True
+
+    def _next_text(self) -> bytes | None:
         while (end := self._text.find(b".")) < 0:
-            if len(self._text) > _LONGEST_PORTION or (piece := next(self._pieces, None)) is None:
-                raise ValueError("truncated")
+            if len(self._text) > _LONGEST_PORTION:
+                self.note_gap()
+                self.offset += len(self._text)
+                self._text.clear()
+            if (piece := next(self._pieces, None)) is None:
+                return None
             self._text += piece
-        body, checksum = _decoded(bytes(self._text[:end]))
-        if checksum != _checksum(self._sum, body):
-            raise ValueError("wrong checksum")
+        text = bytes(self._text[:end])
         del self._text[: end + 1]
-        self.offset, self._sum = self.offset + end + 1, checksum
-        return unpacked(body, _PORTION)
-
-    def rest(self) -> bytes:
-        """Return the beginning of the text after the last portion."""
-        return bytes(self._text) + _at_least(self._pieces, _PIECE)
+        self.offset += end + 1
+        return text
 
 
-def _decoded(text: bytes) -> tuple[bytes, bytes]:
+def _decoded(text: bytes) -> tuple[bytes, bytes, int]:
+    """Return the body, the id of the backup, and the number of a portion. Raises ``ValueError``."""
     data = base64.b64decode(text.translate(None, _BLANKS), validate=True)
-    return data[:-_SUM_BYTES], data[-_SUM_BYTES:]
+    data, checksum = data[:-_SUM_BYTES], data[-_SUM_BYTES:]
+    if len(data) < _PLACE.size or checksum != _checksum(data):
+        raise ValueError("wrong checksum")
+    backup_id, number = _PLACE.unpack_from(data)
+    return data[_PLACE.size :], backup_id, number
 
 
 def _load_portions(portions: _Portions, descriptor: int, progress: Callable[[int], None]) -> SavedBackup:
-    try:
-        saved = _parse(portions, descriptor, progress)
-    except (ValueError, TypeError):
-        raise ValueError(_CORRUPT) from None
-    if _BEGIN.search(portions.rest()):
-        raise ValueError("it contains several backups; keep only the newest one in the file")
-    return saved
-
-
-def _parse(portions: _Portions, descriptor: int, progress: Callable[[int], None]) -> SavedBackup:
     rows: dict[str, dict[bytes, bytes]] = {}
     places: dict[bytes, tuple[int, int]] = {}  # by key: the length and the offset of its text
-    kind, made, cluster, ring, managed = portions.take()
-    while kind != "end":
-        offset = portions.offset
-        kind, first, second = portions.take()
-        if kind == "rows":
-            rows.setdefault(first, {}).update(second)
-        elif kind == "block" and key_of(place_of(first), second) == first:
-            places[first] = portions.offset - offset - 1, offset
+    head, end = None, None
+    for (kind, *fields), place in portions:
+        if kind == "head":
+            head = fields
+        elif kind == "end":
+            end = fields
+        elif kind == "rows":
+            rows.setdefault(fields[0], {}).update(fields[1])
+        elif key_of(place_of(fields[0]), fields[1]) == fields[0]:
+            places[fields[0]] = place
         progress(portions.offset)
-    if not places.keys() >= set(Catalog(rows.get(STATES, {})).block_keys()):
-        raise ValueError("a block is missing")
+    made, cluster, ring, managed = head or (0, "", 0, None)
+    own_copy, listed = end or ("its end is missing, so nothing shows whether its writes were confirmed", ())
     read_block = partial(_read_block, descriptor, places)
-    stores = {
-        name: SavedStore(Stamp.of(stamp), rows.get(name, {}), read_block, gaps) for name, stamp, gaps in second
-    }
-    return SavedBackup(made, cluster, ring, first, None if managed is None else Backup.unpack(managed), stores)
+    stores = {name: SavedStore(None, each, read_block) for name, each in rows.items()} if end is None else {}
+    for name, stamp, gaps in listed:
+        stores[name] = SavedStore(Stamp.of(stamp), rows.get(name, {}), read_block, gaps)
+    try:
+        if portions.has_gaps:
+            stores = {name: _intact_part(name, store, places) for name, store in stores.items()}
+        elif head is None or not places.keys() >= set(Catalog(rows.get(STATES, {})).block_keys()):
+            raise ValueError("it was not written completely")
+        managed = None if managed is None else Backup.unpack(managed)
+    except (ValueError, TypeError):
+        raise ValueError(_CORRUPT) from None
+    return SavedBackup(made, cluster, ring, own_copy, managed, stores, portions.has_gaps)
+
+
+def _intact_part(name: str, store: SavedStore, blocks: Container[bytes]) -> SavedStore:
+    """It gets no stamp, because the row that would show a loss may be missing."""
+    rows, gaps = store.rows, [store.gaps, "the file is corrupt or truncated, so anything may be missing"]
+    if name == STATES:
+        rows = {key: row for key, row in rows.items() if key[:1] != BLOCK or key[1:] in blocks}
+        rows, lost = without_incomplete(rows, store.read_block)
+        gaps += (
+            [f"these states are corrupt, and are left out: {', '.join(map(repr, sorted(lost)))}"] if lost else []
+        )
+    return SavedStore(None, rows, store.read_block, "; ".join(filter(None, gaps)))
 
 
 def _read_block(descriptor: int, places: Mapping[bytes, tuple[int, int]], key: bytes) -> bytes | None:

@@ -32,7 +32,7 @@ def report_of(plan: Plan) -> Report:
     return {
         "losses": found.losses,
         "sources": [_source(source) for source in (found.disks, *found.others)],
-        "unread": [text for _, text in found.unread],
+        "unread": list(dict.fromkeys(text for _, text in found.unread)),
         "states": [_state(name, choice) for name, choice in plan.states.items()],
         "facts": facts,
         "warnings": list(_warnings(facts, found.losses)),

@@ -202,6 +202,7 @@ class _Files:
     def __init__(self, stack: contextlib.ExitStack, progress: Progress) -> None:
         self._stack, self._progress = stack, progress
         self._set_aside: list[tuple[str, int, int | None]] = []  # store, size and node
+        self._corrupt: list[str] = []  # about backups, for people
         self._paths: set[str] = set()
         self._labels: set[str] = set()
 
@@ -239,6 +240,7 @@ class _Files:
 
     def unread(self, status: Status) -> Iterator[tuple[str, str]]:
         """Yield the files that nodes report and that have not been read. A copy may have another name."""
+        yield from ((store, text) for text in self._corrupt for store in (FACTS, STATES))
         remaining = list(self._set_aside)
         for row in status.get("facts", ()):
             for file in cast("Sequence[Mapping[str, object]]", row.get("set_aside") or ()):
@@ -251,9 +253,11 @@ class _Files:
                 yield store, f"{row['name']} has set aside {file['file']} in its state directory; {remedy}"
 
     def _backup(self, path: str, label: str) -> Source:
-        saved = self._stack.enter_context(open_backup(path, self._progress))
+        saved = self._stack.enter_context(open_backup(path, self._progress, skips=True))
+        if saved.is_corrupt:
+            self._corrupt.append(f"{label} is corrupt or truncated, so only its intact parts were read")
         cluster = saved.cluster or (saved.managed.cluster if saved.managed else "")
-        source = Source(label, BACKUP, cluster, saved.made, is_confirmed=not saved.own_copy)
+        source = Source(label, BACKUP, cluster, saved.made or None, is_confirmed=not saved.own_copy)
         if saved.own_copy:
             source.notes.append(f"it is only one node's own copy: {saved.own_copy}")
         _add_stores(source, saved.stores, is_verified=True)

@@ -81,6 +81,12 @@ def test_a_changed_letter_a_cut_and_a_missing_portion_or_block_are_noticed(tmp_p
             check(tmp_path / "saved")
 
 
+def test_portions_of_another_backup_are_noticed(tmp_path):
+    (tmp_path / "saved").write_bytes(b".\n".join(TEXT.split(b".\n")[:2] + written().split(b".\n")[2:]))
+    with pytest.raises(ConfigError, match="corrupt or incomplete"):
+        check(tmp_path / "saved")
+
+
 def test_two_backups_in_one_file_are_refused(tmp_path):
     (tmp_path / "saved").write_bytes(TEXT * 2)
     with pytest.raises(ConfigError, match="several backups"):

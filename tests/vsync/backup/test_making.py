@@ -22,7 +22,7 @@ from tests.vsync.cli.nodes import CONFIG
 from tests.vsync.memory_nodes import WAIT
 from tests.vsync.replicas.programs import Log, listed, wait_for_checkpoint
 from tests.waiting import until
-from vsync.backup import node_copy, replacing
+from vsync.backup import file, node_copy, replacing
 from vsync.backup.file import no_progress, open_backup
 from vsync.backup.making import write_backup
 from vsync.backup.node_copy import NodeCopy, own_stores
@@ -77,10 +77,13 @@ def override(node):
         assert client.bootstrap(override=True)
 
 
-def restore(path):
+def restore(path, skips=False):
     shutil.rmtree("state")
     managed = replace(read_backup(EIGHTH / "cluster.backup"), settings=Settings(timing=timers(keep=0)))
-    with open_backup(path) as saved, contextlib.closing(StateDirectory(Path("state"), "prod", 1)) as directory:
+    with (
+        open_backup(path, skips=skips) as saved,
+        contextlib.closing(StateDirectory(Path("state"), "prod", 1)) as directory,
+    ):
         write_past(replace(managed, ring_seq=saved.ring), saved.stores, no_progress, directory)
 
 
@@ -236,6 +239,59 @@ def test_an_unreadable_state_fails_the_command_and_is_recorded(monkeypatch):
     with open_backup("rest") as saved:
         assert list(Catalog(saved.stores["states"].rows).states) == ["good"]
         assert "'bad'" in saved.stores["states"].gaps
+
+
+def corrupted(path, number):
+    """Return a copy in which the last letters of this portion are zeros."""
+    portions = Path(path).read_bytes().split(b".\n")
+    portions[number] = portions[number][:-9] + bytes(9)
+    Path("corrupt").write_bytes(b".\n".join(portions))
+    return "corrupt"
+
+
+@fails_with(reverted(file._intact_part, "without_incomplete(rows, store.read_block)", "rows, ()"))
+def test_a_corrupt_portion_costs_at_most_one_state():
+    with started() as node:
+        for name in ("first", "second"):
+            write(node, name, b"b", b"c")
+        assert run(["backup", "saved"]) == 0
+    with open_backup("saved") as saved:
+        whole = Catalog(saved.stores["states"].rows).states
+    found = []
+    for number in range(1, Path("saved").read_bytes().count(b".\n")):  # the comment has a full stop too
+        with open_backup(corrupted("saved", number), skips=True) as saved:
+            states = saved.stores["states"]
+            intact = Catalog(states.rows)
+            assert (saved.is_corrupt, bool(states.gaps), states.stamp) == (True, True, None)
+            assert all(whole[name] == state for name, state in intact.states.items())
+            assert all(map(states.read_block, intact.block_keys()))
+            found.append((*intact.states, *(f"not {name}" for name in whole if repr(name) in states.gaps)))
+    assert set(found) == {
+        ("first", "second"),
+        ("first",),
+        ("second",),
+        ("first", "not second"),
+        ("second", "not first"),
+    }
+
+
+def test_the_intact_states_of_a_corrupt_backup_can_be_recovered_and_restored(capsys):
+    with started() as node:
+        for name in ("first", "second"):
+            write(node, name, b"b")
+        assert run(["backup", "saved"]) == 0
+        write(node, "first", b"c")
+        path = corrupted("saved", -4)  # a block of the last state
+        assert is_kept(path)
+        capsys.readouterr()
+        assert run(["recover", "--from", path, "--state", "second", "--yes", "--skip-unreadable"]) == 1
+        assert run(["recover", "--from", path, "--state", "first", "--yes"]) == 0
+        assert ("'second'" in capsys.readouterr().out, text_of(node, "first")) == (True, b"ab")
+    restore(path, skips=True)
+    with started() as node:
+        assert run(["recover", "--from", path, "--yes"]) == 1
+        assert run(["recover", "--from", path, "--yes", "--skip-unreadable"]) == 0
+        assert text_of(node, "first") == b"ab"
 
 
 def test_a_partial_backup_says_so_and_needs_a_new_path():

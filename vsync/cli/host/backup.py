@@ -73,6 +73,7 @@ def backup(file: str, folder: str | None, url: str | None, as_json: bool) -> int
 @click.argument("file")
 @node_options
 @listen_option
+@click.option("--skip-unreadable", is_flag=True, help="Restore what is intact in a corrupt backup.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 def restore(
     file: str,
@@ -82,6 +83,7 @@ def restore(
     listen: tuple[str, ...],
     wait: float,
     as_json: bool,
+    skip_unreadable: bool,
     yes: bool,
 ) -> int:
     """Recreate a cluster from a backup after all disks have been lost.
@@ -111,7 +113,7 @@ def restore(
 
     with contextlib.ExitStack() as stack:
         with shown_progress("Checking") as progress:
-            saved = stack.enter_context(open_backup(file, progress))
+            saved = stack.enter_context(open_backup(file, progress, skip_unreadable))
         managed = _managed_part(saved)
         with opened_place(folder) as place, Daemon(place).search_paused(), shown_progress("Restoring") as progress:
             status, invitations = restore(
@@ -135,8 +137,8 @@ def restore(
 def _managed_part(saved: SavedBackup) -> Backup:
     if saved.managed is None:
         raise ConfigError(
-            "this backup has no keys or settings, because it is partial or its cluster has static configuration; "
-            "start the cluster, and then run vsync recover --from FILE --all"
+            "this backup has no keys or settings, because it is partial or corrupt, or its cluster has static "
+            "configuration; start the cluster, and then run vsync recover --from FILE --all"
         )
     return saved.managed
 
