@@ -135,7 +135,9 @@ class Blocks:
         if not self.unwritten and not self._unneeded and not self.absent:
             return {}
         unneeded = sorted(key for key in self._unneeded if not is_stored(key))
-        room = self.room + (RESERVE_BYTES - LAST_BYTES if only_removals and not self.missing else 0)
+        room = self.room
+        if only_removals and not self.missing:  # a write takes its size twice: in SQLite's log, and in the database
+            room = max(room, (room + RESERVE_BYTES - LAST_BYTES) // 2)
         if self.unwritten_bytes > max(room, 0) + sum(map(size_of, unneeded)):
             return None
         self._mended = {key for key in self.absent if key in self.unwritten or not is_stored(key)}

@@ -13,6 +13,7 @@ import contextlib
 import errno
 import os
 import shutil
+import tempfile
 from pathlib import Path
 
 from vsync.helpers.logs import get_logger
@@ -78,6 +79,17 @@ class Reserve:
             if (disk := shutil.disk_usage(self._file.parent)).total:  # ramfs, for example, reports no size
                 return disk.free
         return _UNLIMITED
+
+    def fits(self, size: int) -> bool:
+        """True if so many bytes are free, also within a quota."""
+        if size > self.reported_bytes():
+            return False
+        try:
+            with tempfile.TemporaryFile(dir=self._file.parent) as file:
+                os.posix_fallocate(file.fileno(), 0, size)
+        except OSError as error:
+            return error.errno not in _NO_SPACE
+        return True
 
     def _resize(self, size: int) -> None:
         """Change the file if it exists, and release it if it cannot grow."""

@@ -42,7 +42,7 @@ from vsync.runtime.storage.database import FAILURES, FORMAT, HEAD, Head, Unusabl
 from vsync.runtime.storage.reserve import Reserve, release_after
 from vsync.runtime.storage.set_aside import delete_database, keep_diverged, log_of, set_aside
 from vsync.runtime.storage.verifier import Verifier
-from vsync.store.blocks import KEY_BYTES, PLENTY, RESERVE_BYTES, ReadBlock, size_of
+from vsync.store.blocks import KEY_BYTES, LAST_BYTES, PLENTY, RESERVE_BYTES, ReadBlock, size_of
 from vsync.store.copies import Copy, Stamp
 from vsync.store.store import WriteRows
 
@@ -56,6 +56,7 @@ SELECT freelist_count * page_size, page_count * page_size
 FROM pragma_freelist_count, pragma_page_size, pragma_page_count
 """
 _BLOCK_KEYS = f"SELECT key FROM blocks WHERE typeof(key) = 'blob' AND length(key) = {KEY_BYTES}"  # else corrupt
+_ROW_BYTES = 16  # that SQLite needs beside the key and the value
 _KEPT_UNUSED = 16 << 20  #: bytes. With plenty of room, a file that is not mostly unused keeps this or a quarter
 
 #: A job, and the function that gets its result. The job ``None`` checks the file.
@@ -194,12 +195,17 @@ class StoreFile:
             database.add_checksums(db)
             with contextlib.suppress(*FAILURES):  # a full disk must not prevent the start; the next one tries again
                 delete_database(self._path(".db.new"))
-                unchecked = {key: value for key, value, stored in found if stored != sums[key]}
-                for statement in database.row_statements(unchecked):
-                    db.execute(*statement)
+                self._store_checksums(db, {key: value for key, value, stored in found if stored != sums[key]})
         self._rows, self._head, self._blocks = dict(rows), head.encode(), set(blocks)
         self._number, self._sum = head.number, head.total
         return Copy(head.stamp, rows, head.is_new, blocks)
+
+    def _store_checksums(self, db: sqlite3.Connection, rows: Mapping[bytes, bytes]) -> None:
+        """For rows of release 0.7.0. On a nearly full disk they wait, so that space remains for removals."""
+        size = sum(len(key) + len(value) + _ROW_BYTES for key, value in rows.items())
+        if rows and self._reserve.fits(4 * size + LAST_BYTES):  # half-empty pages, in the log and in the database
+            for statement in database.row_statements(rows):
+                db.execute(*statement)
 
     def _verified_head(self, row: bytes, total: int) -> Head:
         if (head := Head.decode(row)) is None:
@@ -435,6 +441,11 @@ class StoreFile:
     def _measure(self, db: sqlite3.Connection | None) -> None:
         if self.on_room is None:
             return
+        with contextlib.suppress(*FAILURES):
+            # The log takes its size again when it is merged. Within the reserve, that could be the last space.
+            log = log_of(self._file)
+            if db is not None and 0 < log.stat().st_size < self._reserve.reported_bytes() < RESERVE_BYTES:
+                database.merge_log(db)
         with contextlib.suppress(*FAILURES):
             room = self._reserve.free_bytes(bool(self._blocks)) - RESERVE_BYTES
             # Unused space within the file is no help if the log cannot grow.

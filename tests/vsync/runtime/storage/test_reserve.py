@@ -15,6 +15,7 @@ import vsync
 from tests.live.disks import small_disk
 from tests.mutation import fails_with, reverted
 from tests.vsync.memory_nodes import WAIT
+from tests.vsync.replicas.programs import Log
 from tests.waiting import until
 from vsync.runtime.storage import reserve, store_file
 from vsync.runtime.storage.reserve import FILE, STEP, Reserve
@@ -167,3 +168,51 @@ def test_a_node_whose_quota_is_full_counts_restarts_and_can_be_emptied(tmp_path,
             until(lambda: succeeds(cache.clear), "the removal", WAIT)
             until(lambda: succeeds(cache.set, "more", bytes(20_000)), "room for data", WAIT)
             until(lambda: held(folder / "state") == 1, "a small reserve", WAIT)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("free_mb", [5, 12, 20])
+def test_false_removals_stop_neither_counters_nor_the_deletion_of_their_state(tmp_path, monkeypatch, free_mb):
+    monkeypatch.setattr(store_file, "IDLE_S", 0.1)
+    config = ClusterConfig("test", 1, (Peer(1, "a", ("127.0.0.1:1",)),))
+    with (
+        small_disk(tmp_path / "disk", kib=128 << 10) as folder,
+        vsync.Node(config=config, transport=MemoryHub().transport(1), state_dir=folder / "state") as node,
+        dlm.Client(node) as client,
+        Log().open(node, "log") as replica,
+    ):
+        replica.sync(WAIT)
+        with (folder / "other").open("wb") as other:
+            os.posix_fallocate(other.fileno(), 0, shutil.disk_usage(folder).free - (free_mb << 20))
+        until(lambda: node.status()["services"]["states"]["shortage"], "the shortage")
+        with pytest.raises((vsync.RequestFailed, TimeoutError)):
+            for _ in range(100):
+                for each in [replica.submit(bytes(500_000), shrinks=True) for _ in range(8)]:
+                    each.result(3)
+        assert [client.counter("c").add(timeout=WAIT) for _ in range(1200)][-1] == 1200
+        vsync.delete_state(node, "log", timeout=WAIT)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("free_kib", [64, 1024])
+@pytest.mark.parametrize("is_quota", [False, True])
+def test_the_first_start_after_an_upgrade_leaves_the_last_space_for_writes(
+    tmp_path, monkeypatch, free_kib, is_quota
+):
+    rows, results = {b"%05d" % number: bytes(100) for number in range(20_000)}, queue.SimpleQueue()
+    monkeypatch.setattr(store_file, "RETRY_S", 0.01)
+    with small_disk(tmp_path / "disk", kib=16 << 10) as folder:
+        StoreFile(folder, "facts", "c", 1).create(Copy(None, rows))
+        with closing(sqlite3.connect(folder / "facts.db")) as db:
+            db.executescript("""
+                DROP VIEW rows; ALTER TABLE checked_rows DROP COLUMN checksum;
+                ALTER TABLE checked_rows RENAME TO rows; VACUUM
+            """)
+        with (folder / "other").open("wb") as other:
+            os.posix_fallocate(other.fileno(), 0, shutil.disk_usage(folder).free - (free_kib << 10))
+        if is_quota:
+            monkeypatch.setattr(shutil, "disk_usage", lambda path: SimpleNamespace(total=1 << 40, free=1 << 40))
+        with closing(StoreFile(folder, "facts", "c", 1)) as file:
+            assert file.read().rows == rows
+            file.put(WriteRows("facts", Stamp(RingId(9, 1), 5), {b"00000": None}, False), results.put)
+            assert any(results.get(timeout=WAIT) == "" for _ in range(3))

@@ -139,7 +139,7 @@ def test_removals_stop_before_the_disk_is_full(node, name, leave_free):
 
 @pytest.mark.parametrize(
     ("free", "only_removals", "is_behind", "is_written"),
-    [(4, True, False, True), (3, True, False, False), (4, False, False, False), (4, True, True, False)],
+    [(8, True, False, True), (7, True, False, False), (8, False, False, False), (8, True, True, False)],
 )
 def test_only_removals_use_the_reserve(free, only_removals, is_behind, is_written):
     blocks = Blocks((), lambda key: None)
