@@ -28,7 +28,7 @@ from vsync.replicas.link import Place
 from vsync.replicas.offers import MemberKey
 from vsync.replicas.upload import Contents
 from vsync.runtime.storage.salvage import salvage
-from vsync.runtime.storage.set_aside import log_of, set_aside_files
+from vsync.runtime.storage.set_aside import FORMER, log_of, set_aside_files
 from vsync.services.states.catalog import Catalog
 from vsync.services.states.service import generation_text
 from vsync.services.states.state import LOG, Checkpoint, State
@@ -246,6 +246,8 @@ class _Files:
             for file in cast("Sequence[Mapping[str, object]]", row.get("set_aside") or ()):
                 store = str(file["file"]).partition(".")[0]
                 alike = [(store, file["bytes"], node) for node in (row["id"], None)]
+                if FORMER in str(file["file"]):  # the previous node of that host may have had another id
+                    alike += [each for each in remaining if each[:2] == (store, file["bytes"])]
                 if read := [each for each in remaining if each in alike]:
                     remaining.remove(read[0])
                     continue

@@ -30,8 +30,9 @@ from vsync.cli import run
 from vsync.cluster.setup.restore import write_past
 from vsync.errors import ConfigError
 from vsync.helpers.clock import first_ring_seq
+from vsync.recovery import sources
 from vsync.replicas import admin
-from vsync.runtime.storage.state_directory import StateDirectory
+from vsync.runtime.storage.state_directory import StateDirectory, delete_node
 from vsync.services import status
 from vsync.services.states import catalog, quotas
 from vsync.services.states.catalog import Catalog
@@ -55,7 +56,7 @@ def _folder(monkeypatch):
 def started(peers=ALONE, **options):
     config, here = replace(CONFIG, peers=peers, timing=timers(keep=0)), Path.cwd()
     options = {"services": [], "socket": here / "socket", "state_dir": here / "state"} | options
-    return vsync.Node(config=config, transport=MemoryHub().transport(1), **options)
+    return vsync.Node(**{"config": config, "transport": MemoryHub().transport(1)} | options)
 
 
 def write(node, name, *writes, **options):
@@ -292,6 +293,19 @@ def test_the_intact_states_of_a_corrupt_backup_can_be_recovered_and_restored(cap
         assert run(["recover", "--from", path, "--yes"]) == 1
         assert run(["recover", "--from", path, "--yes", "--skip-unreadable"]) == 0
         assert text_of(node, "first") == b"ab"
+
+
+@fails_with(reverted(sources._Files.unread, "if FORMER in", "if False and FORMER in"))
+def test_a_recovery_finds_the_data_of_a_previous_node_with_another_id(capsys):
+    with started() as node:
+        write(node, "log", b"b")
+    delete_node(Path("state"), with_data=False)
+    (kept,) = Path("state").glob("*.former")
+    config = replace(CONFIG, node=2, peers=(replace(ALONE[0], node=2),), timing=timers(keep=0))
+    with started(config=config, transport=MemoryHub().transport(2)) as node:
+        until(lambda: node.status()["facts"][0].get("set_aside"), "the report")
+        assert run(["recover", "--from", str(kept), "--all", "--yes", "--json"]) == 0
+        assert (json.loads(capsys.readouterr().out)["unread"], text_of(node, "log")) == ([], b"ab")
 
 
 def test_a_partial_backup_says_so_and_needs_a_new_path():

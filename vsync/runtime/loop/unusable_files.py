@@ -1,7 +1,7 @@
 """Deletes the files that this process has set aside, once the node has a complete copy again.
 
 Files of earlier processes stay, because nothing says since when they are out of use. Those of a previous node
-are an exception, because their names have their lineage.
+are an exception, because their names have their cluster and their lineage.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ class _Waiting(NamedTuple):
     path: Path
     store: str
     ring: int  #: the number of the last primary one in which the node has used the file
-    is_former: bool = False  #: It is of a previous node, and ``ring`` is its lineage.
+    cluster_id: int | None = None  #: Only for that of a previous node. ``ring`` is then its lineage.
 
 
 class UnusableFiles:
@@ -44,7 +44,7 @@ class UnusableFiles:
             with contextlib.suppress(OSError):  # the files then stay
                 found = former_files(files["states"].directory)
                 self._waiting += [
-                    _Waiting(path, store, ring, True) for path, store, ring in found if store in files
+                    _Waiting(path, store, ring, cluster) for path, store, cluster, ring in found if store in files
                 ]
 
     def _last_ring(self, file: StoreFile) -> int:
@@ -66,7 +66,8 @@ class UnusableFiles:
 
     def _is_replaced(self, file: _Waiting) -> bool:
         """A previous node may have been in another cluster, or on the other side of an override."""
-        is_foreign = file.is_former and file.ring != self._core.states.log.catalog.whole_since
+        own = self._core.engine.record.cluster_id, self._core.states.log.catalog.whole_since
+        is_foreign = file.cluster_id is not None and (file.cluster_id, file.ring) != own
         return not is_foreign and self._core.has_replaced(file.store, file.ring)
 
 

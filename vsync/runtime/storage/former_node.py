@@ -1,13 +1,14 @@
 """Sets the databases of a node aside before another node takes its directory.
 
 Nobody has decided against their data, and a removed node may have the best copy, as after an override. Their names
-get their lineage (``vsync.store.lineage``). If the next node joins the same one, no loss has happened in between,
-so it deletes them once it has a complete copy.
+get their cluster's id and their lineage (``vsync.store.lineage``). If the next node finds the same ones, no loss
+has happened in between, so it deletes them once it has a complete copy.
 """
 
 from __future__ import annotations
 
 import contextlib
+from collections.abc import Callable
 from pathlib import Path
 
 from vsync.helpers.files import exists, sync_directory
@@ -17,14 +18,19 @@ from vsync.runtime.storage.set_aside import UNUSABLE, former_kind, set_aside
 from vsync.services.states.catalog import GLOBAL, Catalog
 
 
-def keep_databases(directory: Path) -> None:
-    """The node must not run. Only files without data keep their names. Raises ``OSError``."""
+def keep_databases(directory: Path, cluster_id_of: Callable[[str, int], int]) -> None:
+    """The node must not run. Only files without data keep their names. Raises ``OSError``.
+
+    ``cluster_id_of`` gets the name of the cluster and the id of the node, and returns 0 if it does not know.
+    """
     facts, states = directory / "facts.db", directory / "states.db"
-    lineage = _lineage(states)
+    head, lineage = Head.decode(_row(states, HEAD)), _lineage(states)
+    cluster_id = cluster_id_of(head.cluster, head.node) if head else 0
+    kind = former_kind(cluster_id, lineage) if cluster_id and lineage else UNUSABLE
     for path in (facts, states):  # in this order, so that a repetition finds the lineage again
         source = path if exists(path) else path.with_suffix(".db.new")  # a crash has interrupted its rewriting
         if exists(source) and not _is_unused(source):
-            set_aside(path, source, former_kind(lineage) if lineage else UNUSABLE)
+            set_aside(path, source, kind)
             sync_directory(directory)
 
 

@@ -4,7 +4,7 @@
 
     NAME.db.unusable, NAME.db.unusable2, ...    corrupt or untrusted, each with its ``-wal`` if it had one
     NAME.db.diverged, NAME.db.diverged2, ...    intact, and of another lineage (``vsync.store.lineage``)
-    NAME.db.LINEAGE.former, ...                 of a previous node in this directory (``former_node``)
+    NAME.db.CLUSTER-LINEAGE.former, ...         of a previous node in this directory (``former_node``)
 
 Only ``vsync.runtime.loop.unusable_files`` deletes any, and never a diverged one. ``salvage`` reads them.
 """
@@ -24,7 +24,7 @@ from vsync.helpers.files import exists, sync_directory
 
 UNUSABLE, DIVERGED, FORMER = "unusable", "diverged", "former"
 FETCH_S = 60.0  #: Within this time, a node has usually fetched a copy, and deleted its unusable file.
-_NAME = re.compile(rf"(facts|states)\.db\.(?:{UNUSABLE}|{DIVERGED}|([0-9]+)\.{FORMER})[0-9]*")
+_NAME = re.compile(rf"(facts|states)\.db\.(?:{UNUSABLE}|{DIVERGED}|([0-9a-f]+)-([0-9]+)\.{FORMER})[0-9]*")
 
 
 class SetAside(NamedTuple):
@@ -76,15 +76,15 @@ def set_aside_files(directory: Path) -> list[SetAside]:
     return found
 
 
-def former_kind(lineage: int) -> str:
+def former_kind(cluster_id: int, lineage: int) -> str:
     """Return the ``kind`` for the file of a previous node."""
-    return f"{lineage}.{FORMER}"
+    return f"{cluster_id:x}-{lineage}.{FORMER}"
 
 
-def former_files(directory: Path) -> list[tuple[Path, str, int]]:
-    """Return the databases of previous nodes, each with its store and its lineage. Raises ``OSError``."""
+def former_files(directory: Path) -> list[tuple[Path, str, int, int]]:
+    """Return the databases of previous nodes, with their stores, cluster ids and lineages. Raises ``OSError``."""
     names = map(_NAME.fullmatch, sorted(os.listdir(directory)))
-    return [(directory / name[0], name[1], int(name[2])) for name in names if name and name[2]]
+    return [(directory / name[0], name[1], int(name[2], 16), int(name[3])) for name in names if name and name[2]]
 
 
 def _names(database: Path, kind: str) -> Iterator[Path]:

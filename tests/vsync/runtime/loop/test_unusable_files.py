@@ -98,13 +98,13 @@ def test_the_files_of_a_previous_node_are_deleted_once_its_successor_has_fetched
 
 
 @fails_with(reverted(unusable_files.UnusableFiles._is_replaced, "not is_foreign and ", ""))
-def test_the_files_of_a_previous_node_stay_if_they_are_of_another_lineage(tmp_path):
-    for lineage in (5, 7, 9):
+def test_the_files_of_a_previous_node_stay_if_they_are_of_another_cluster_or_lineage(tmp_path):
+    for lineage in ("a-5", "a-7", "a-9", "b-7"):
         (tmp_path / f"states.db.{lineage}.former").touch()
-    core = Mock(**{"states.log.catalog.whole_since": 7, "has_replaced.return_value": True})
+    core = Mock(**{"states.log.catalog.whole_since": 7, "engine.record.cluster_id": 10})
     files = unusable_files.UnusableFiles(core, {"states": StoreFile(tmp_path, "states", "c", 1)})
     files.review()
-    assert [each.ring for each in files._waiting] == [5, 9]
+    assert [each.path.name.split(".")[2] for each in files._waiting] == ["a-5", "a-9", "b-7"]
 
 
 @pytest.mark.long

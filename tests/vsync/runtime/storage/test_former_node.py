@@ -10,6 +10,7 @@ from tests.vsync.key_stores import STORED
 from vsync.cluster.keystore.folder import Folder
 from vsync.cluster.seeds.disk import Disk
 from vsync.cluster.setup.place import Place
+from vsync.ring.state_record import StateRecord
 from vsync.runtime.storage import former_node
 from vsync.runtime.storage.salvage import salvage
 from vsync.runtime.storage.set_aside import set_aside_files
@@ -20,10 +21,11 @@ from vsync.types.views import RingId
 
 USED, RESTORED = Stamp(RingId(9, 1), 5), Stamp(RingId(0, 1), 0, is_binding=False)
 ROWS = {GLOBAL: msgpack.packb((7, ""))}
-KEPT = {"facts.db.7.former": ROWS, "states.db.7.former": ROWS}
+KEPT = {"facts.db.ab-7.former": ROWS, "states.db.ab-7.former": ROWS}
 
 
 def fill(directory, stamp=USED):
+    directory.write(StateRecord(9, last_primary=USED.view, cluster_id=0xAB).encode())
     for name in STORES:
         directory.open_store(name, Copy(stamp, ROWS, is_new=False))
 
@@ -99,4 +101,4 @@ def test_a_file_that_has_lost_its_log_does_not_count_as_unused(tmp_path):
     (place := Place.of(str(tmp_path))).write_state(STORED, lambda directory: fill(directory, None))
     (place.state_dir / "facts.written").write_bytes((100).to_bytes(8))
     rejoin(place)
-    assert list(kept_in(place.state_dir)) == ["facts.db.7.former"]
+    assert list(kept_in(place.state_dir)) == ["facts.db.ab-7.former"]
