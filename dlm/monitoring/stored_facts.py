@@ -12,7 +12,18 @@ from typing import Any
 from dlm.node.facts import DISKS, doubt_text
 from dlm.protocol import fact_rows
 from dlm.protocol.arguments import MAX_NAME, MAX_SPACE_NAME
-from dlm.protocol.fact_rows import BUSY, CLOSING, KEPT, NO_SPACE, TOO_LONG, TOO_MANY, UNCERTAIN, PinRow, SpaceRow
+from dlm.protocol.fact_rows import (
+    BUSY,
+    CHANGED,
+    CLOSING,
+    KEPT,
+    NO_SPACE,
+    TOO_LONG,
+    TOO_MANY,
+    UNCERTAIN,
+    PinRow,
+    SpaceRow,
+)
 from dlm.table.copies.stored_facts import STORE
 from dlm.table.facts import DOUBT
 from dlm.table.grants.pins import Purpose
@@ -36,6 +47,7 @@ _COUNTER, _GROUP = b"/counter", b"tooz/group/"
 _TRANSIENT = frozenset({BUSY, CLOSING, KEPT})
 _REASONS = {
     BUSY: "the job is running, or another program has a lock on its name: stop the program that dlm show names",
+    CHANGED: "a program has changed it since it was shown: stop the programs that use it",
     CLOSING: "its lockspace is being released: repeat the command",
     KEPT: "it has kept locks, which rule out STONITH and recovery: stop their programs first",
     NO_SPACE: "its lockspace does not exist or could not be installed: recover or create that first",
@@ -131,7 +143,11 @@ def doubt(rows: Mapping[bytes, bytes]) -> str:
 
 
 def install(
-    client: Client, rows: _Rows, timeout: float, on_progress: Callable[[int], object] | None = None
+    client: Client,
+    rows: _Rows,
+    timeout: float,
+    on_progress: Callable[[int], object] | None = None,
+    before: Mapping[bytes, bytes] | None = None,
 ) -> dict[bytes, FactRefusal]:
     """Install the lockspaces, and then the pins. A pin stays out of a lockspace that may have the wrong owner."""
     refused: dict[bytes, FactRefusal] = {}
@@ -142,7 +158,7 @@ def install(
             valid.append((key, None if row is None else fact_rows.packed(row)))
         except ValueError as error:
             refused[key] = FactRefusal("invalid", f"the row is invalid: {error}")
-    sender = _Sender(client, timeout, on_progress)
+    sender = _Sender(client, timeout, on_progress, before)
     codes = sender.send({key: row for key, row in valid if 0 not in key})
     missing = {key for key in (*refused, *codes) if 0 not in key}
     codes |= {key: NO_SPACE for key, _ in valid if 0 in key and split_key(key)[0].encode() in missing}
@@ -170,9 +186,11 @@ def end_doubt(client: Client, timeout: float) -> bool:
 class _Sender:
     """Sends one portion at a time, so that the requests of programs come between them."""
 
-    def __init__(self, client: Client, timeout: float, on_progress: Callable[[int], object] | None) -> None:
+    def __init__(
+        self, client: Client, timeout: float, on_progress: Callable[[int], object] | None, before: _Rows | None
+    ) -> None:
         self._client, self._timeout, self._on_progress = client, timeout, on_progress
-        self._installed = 0
+        self._before, self._installed = before, 0
 
     def send(self, rows: _Rows) -> dict[bytes, str]:
         """Return the codes of the refused rows. Those that may succeed later are repeated until the timeout."""
@@ -195,9 +213,11 @@ class _Sender:
 
     def _send_portion(self, portion: list[tuple[bytes, bytes | None]]) -> dict[bytes, str]:
         end, is_repeat = time.monotonic() + self._timeout, False
+        expected = [] if self._before is None else [fact_rows.digest(self._before.get(key)) for key, _ in portion]
+        args = {"rows": portion, "expected": expected}
         while True:
             try:
-                reply = _call(self._client, "install_facts", {"rows": portion, "repeat": is_repeat}, self._timeout)
+                reply = _call(self._client, "install_facts", {**args, "repeat": is_repeat}, self._timeout)
             except RequestFailed as error:
                 if error.code != "lost":
                     raise

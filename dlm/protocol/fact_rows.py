@@ -5,6 +5,7 @@ Every member decides with ``is_portion`` whether an INSTALL is garbage. So it mu
 
 from __future__ import annotations
 
+import hashlib
 from typing import Any, NamedTuple
 
 import msgpack
@@ -14,9 +15,10 @@ from vsync.helpers.shapes import either, fits, unpacked
 
 PORTION_ROWS = 256  #: in one INSTALL, so that a member applies it within a turn
 PORTION_BYTES = 72 << 10  #: of their keys and rows. The largest row fits.
+DIGEST_BYTES = 8
 
 #: Why a row was not installed.
-BUSY, CLOSING, KEPT = "busy", "closing", "kept"
+BUSY, CHANGED, CLOSING, KEPT = "busy", "changed", "closing", "kept"
 NO_SPACE, TOO_LONG, TOO_MANY, UNCERTAIN = "no_space", "too_long", "too_many", "uncertain"
 
 USERS = range(1 << 32)
@@ -73,6 +75,18 @@ def read(key: bytes, row: bytes | None) -> SpaceRow | PinRow | None:
     if pin is not None and len(pin.value) > MAX_VALUE_LIMIT:
         raise ValueError(f"a value must have at most {MAX_VALUE_LIMIT} bytes")
     return pin
+
+
+def digest(row: bytes | None) -> bytes:
+    """Return what an INSTALL names instead of a row that it expects to replace."""
+    return hashlib.sha256(row or b"").digest()[:DIGEST_BYTES]
+
+
+def are_digests(value: Any) -> bool:
+    """True for what one INSTALL may expect."""
+    return (
+        fits(value, [lambda each: type(each) is bytes and len(each) == DIGEST_BYTES]) and len(value) <= PORTION_ROWS
+    )
 
 
 def size_of(key: bytes, row: bytes | None) -> int:

@@ -149,6 +149,7 @@ class Install(NamedTuple):
     is_repeat: bool  #: an earlier message with these rows may have taken effect
     view_seq: int
     view_rep: int
+    expected: tuple[bytes, ...] = ()  #: for each row, the digest of the only one that it may replace
 
 
 class Permit(NamedTuple):

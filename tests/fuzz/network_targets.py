@@ -90,7 +90,7 @@ def ordered_messages() -> list[bytes]:
         Kind.BATCH: ([messages.encode(Kind.KEEP, RING, serial, (b"\0a", 1, 1, 0, 0, None)) for serial in (1, 2)],),
         Kind.ARRIVE: (b"\0a/barrier", 1, 2, False, b"\0\0\0\2\0", 7, "p", 0, *RING),
         Kind.REFILL_SOME: (b"\0a", 1, 192), Kind.COUNT: (b"\0a/counter", 1, -2, 0, 1000, False, 9, *RING),
-        Kind.INSTALL: (1, ((b"\0a", b"\x92\x01\xc4\x01v"), (b"\0b", None)), False, *RING),
+        Kind.INSTALL: (1, ((b"\0a", b"\x92\x01\xc4\x01v"), (b"\0b", None)), False, *RING, (bytes(8),) * 2),
         Kind.PERMIT: (b"\0a/permits", 1, 2, False, 7, "p", 3 << 41, *RING, bytes(16)),
         Kind.LOOK: ((b"\0a",),), Kind.CHECK: (*RING, 0, 1), Kind.VOTE: (*RING, 0, None), Kind.YIELD: (b"\0a", 1),
         Kind.REFILL: (b"\0a", 1), Kind.GIVE_BACK: (((b"\0a", 1),),), Kind.SPACE_ANSWER: ("wéb", 1, False),

@@ -91,12 +91,14 @@ class StoredFacts(Protocol):
         rows: Mapping[bytes, bytes | None],
         timeout: float,
         on_progress: Callable[[int], object] | None = None,
+        before: Mapping[bytes, bytes] | None = None,
     ) -> dict[bytes, FactRefusal]:
         """Write these rows, and return those that were refused. A quorum has then stored all others.
 
         ``None`` removes a row, except that of a lockspace. The row that records a doubt is skipped, so the doubt
         neither begins nor ends. ``timeout`` limits each wait, not the whole call: for a view, for the disks, and
-        for names that are locked. ``on_progress`` gets the number of rows that are installed so far.
+        for names that are locked. ``on_progress`` gets the number of rows that are installed so far. With
+        ``before``, the rows that the caller has read, a row is refused if the one in the table has changed since.
 
         Raises ``VsyncError``; a ``RequestFailed`` has a code such as ``permission`` or ``older_node``. Any part of
         the rows may be installed then.

@@ -42,7 +42,14 @@ class FactInstalls:
         self._ticket = 0
         self._logged: int | None = None  # the last session that the log names; one recovery has many requests
 
-    def ask(self, session: int, rid: int, rows: Iterable[tuple[bytes, bytes | None]], is_repeat: bool) -> None:
+    def ask(
+        self,
+        session: int,
+        rid: int,
+        rows: Iterable[tuple[bytes, bytes | None]],
+        is_repeat: bool,
+        expected: tuple[bytes, ...],
+    ) -> None:
         """Send a portion that ``fact_rows.is_portion`` accepts. Raises ``BadArgument``."""
         replica, who = self._replica, self._sessions[session].who
         if retry := self._why_not_now():
@@ -58,7 +65,7 @@ class FactInstalls:
         self._ticket += 1
         self._asked[self._ticket] = session, rid
         replica.store.listen()
-        replica.send(Kind.INSTALL, bodies.Install(self._ticket, portion, is_repeat, *replica.table.ring))
+        replica.send(Kind.INSTALL, bodies.Install(self._ticket, portion, is_repeat, *replica.table.ring, expected))
 
     def _why_not_now(self) -> str:
         """Return the reason to retry. Raises ``BadArgument`` if waiting would not help."""

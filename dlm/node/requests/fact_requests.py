@@ -106,8 +106,10 @@ def _install_facts(service: LockNode, session: int, rid: int, args: Args) -> Non
     if not fact_rows.is_portion(args.get("rows")):
         most = f"{fact_rows.PORTION_ROWS} keys with their rows, in {fact_rows.PORTION_BYTES} bytes"
         raise BadArgument(f"rows must be a list of valid facts: at most {most}")
+    if not fact_rows.are_digests(expected := args.get("expected", ())):
+        raise BadArgument(f"expected must be a list with {fact_rows.DIGEST_BYTES} bytes for each row")
     service.memory.check_facts(args["rows"])
-    service.installs.ask(session, rid, args["rows"], is_repeat)
+    service.installs.ask(session, rid, args["rows"], is_repeat, tuple(expected))
 
 
 VERBS: dict[str, Verb] = {

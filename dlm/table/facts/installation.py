@@ -13,7 +13,7 @@ from __future__ import annotations
 from typing import Any
 
 from dlm.protocol import fact_rows
-from dlm.protocol.fact_rows import BUSY, CLOSING, KEPT, NO_SPACE, TOO_LONG, UNCERTAIN, PinRow, SpaceRow
+from dlm.protocol.fact_rows import BUSY, CHANGED, CLOSING, KEPT, NO_SPACE, TOO_LONG, UNCERTAIN, PinRow, SpaceRow
 from dlm.protocol.modes import VALBLK
 from dlm.table import bodies, lockspace_messages
 from dlm.table.effects import Effects, FactsInstalled, LockspaceReply, OwnershipChanged
@@ -33,13 +33,15 @@ def on_install(table: TableState, sender: Membership, body: tuple[Any, ...], out
         out.append(FactsInstalled(sender.node, install.ticket, None))
         return
     refused = {}
-    for key, data in install.rows:
+    for number, (key, data) in enumerate(install.rows):
         row = fact_rows.read(key, data)
         stored = None if row is None else fact_rows.packed(row)
         if table.facts.rows.get(key) == stored:
             continue
         if install.is_repeat and not table.facts.doubt:
             code = UNCERTAIN  # programs may have changed it since the first attempt, and must not lose that
+        elif install.expected and fact_rows.digest(table.facts.rows.get(key)) not in install.expected[number:][:1]:
+            code = CHANGED  # the sender has not seen or saved this row
         elif isinstance(row, SpaceRow):
             code = _put_space(table, sender, key.decode(), row, out)
         else:
