@@ -250,7 +250,8 @@ def test_the_remedies_for_too_few_copies_lead_to_a_cluster_that_works(nodes, cap
     assert run(["bootstrap", "--url", nodes.url(1)]) == 1
     assert run(["bootstrap", "--override", "--yes", "--url", nodes.url(1)]) == 0
     nodes.ready(1, 2)
-    assert [step.command for step in nodes.finding(2, "facts_outdated").steps] == ["vsync recover"]
+    (step,) = nodes.finding(2, "facts_outdated").steps
+    assert (step.command, "--from" in step.text) == ("vsync recover", True)
     assert run(["status", "--url", nodes.url(2)]) == 0
     assert "vsync recover" in capsys.readouterr().out
     with vsync.connect(nodes.url(1)) as client:

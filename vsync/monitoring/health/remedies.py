@@ -172,7 +172,8 @@ def _by_hand(action: str, words: str, found: Diagnosis, site: Site) -> Step:
 
 def _as_reported(found: Diagnosis, site: Site) -> list[Step]:
     if command := found.details.get("command"):
-        return [site.at_daemon(site.node, command)]
+        purpose = "with --from for each backup that you have" if found.code == "facts_outdated" else ""
+        return [site.at_daemon(site.node, command, purpose)]
     return [Step("look", found.details.get("hint") or f"read the log ({site.log()})")]
 
 

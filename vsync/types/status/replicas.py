@@ -24,7 +24,7 @@ class ReplicaRow(TypedDict):
 
 #: Why confirmed writes may be missing, for people.
 LOSSES = {
-    "disks_lost": "too many nodes have lost their disks",
+    "disks_lost": "stored files are missing or corrupt, and no remaining copy is certain to be the newest",
     "overridden": "an operator has let a minority of the nodes continue",
     "not_binding": "the cluster was restored from a backup",
     "used": "an earlier release had a state of this name in snapshot files, and it has not been imported",
