@@ -104,7 +104,7 @@ def valid_requests():
     generation, upload = list(catalog.states["d"].generation), {"upload": b"u"}
     history = {"generation": generation, "reloads": 0, "index": 1, "avoid": b"2", "permissions": 0o666}
     begin = {"pieces": 1, "extra": 0, "version": 1, "since": [0, 0, 0], "resumed": True, "imported": True}
-    begin["continues"] = "1.5:7"
+    begin |= {"continues": "1.5:7", "replaces": [generation, 2], "owner": [1, 2], "permissions": 0o600}
     arguments = {
         "follow": {"writer": b"w", "files": [1], "used": [["fuzz", [1, 1, 1]]], **history},
         "block": {"key": next(key for key in catalog.block_keys() if catalog.has_block("d", key))},
@@ -180,6 +180,7 @@ class StateMessages(Target):
             messages.RESUME: (place, place), messages.DISCARD: (b"2",), messages.DELETE: (place, place, True),
             messages.ACCEPT: (core.states.log.catalog.whole_since,), messages.MARKS: ([("d", place)], True),
             messages.SET_LIMITS: ([("state_mb", 5)],),
+            messages.REPLACE: ((place, 2), access, b"u", 1, 0, 0, place, True, True, ""),
             messages.WITH_SEEN: ([(place, 2)], messages.RESUME, (place, place)),
         }  # fmt: skip
         self.seeds = [

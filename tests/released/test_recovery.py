@@ -153,7 +153,8 @@ def test_the_last_library_follows_replacements_and_keeps_the_best_copy(cluster, 
     start(cluster, today, today, today)
     fill(cluster, old)
     with program(cluster, old, "b") as call:
-        for words in "states import export --replace", "recover --from cluster.backup --state prices --yes":
+        recover = "recover --from cluster.backup --state prices --use cluster.backup --yes"
+        for words in "states import export --replace", recover:
             assert (call("add", "b"), call("keys")) == (None, "ab")
             succeeds(*words.split())
             assert call("keys") == "a"
@@ -162,7 +163,7 @@ def test_the_last_library_follows_replacements_and_keeps_the_best_copy(cluster, 
         lose(cluster, "states", today, today, today)
         assert call("keys") == "StateLost"
         monkeypatch.setattr(installing, "MEMBER_S", 1)  # that library never answers the request to store its copy
-        assert run(["recover", "--from", "cluster.backup", "--yes"]) == 1
+        assert run(["recover", "--from", "cluster.backup", "--yes"]) == run(["recover", "--yes"]) == 1
         assert (call("keys"), call("has", "c")) == ("StateLost", True)
         call("resume")
         succeeds("recover", "--from", "cluster.backup", "--yes")

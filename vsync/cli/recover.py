@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from itertools import count
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -53,16 +53,24 @@ def _values(_context: click.Context, _option: click.Parameter, texts: Sequence[s
 )
 @click.option("--as-is", is_flag=True, help="Accept the disks as they are, and ignore all other sources.")
 @click.option("--state", "states", metavar="NAME", multiple=True, help="Replace this state, even without a loss.")
-@click.option("--counter", "counters", metavar="NAME", multiple=True, help="Likewise for a counter.")
+@click.option(
+    "--counter",
+    "counters",
+    metavar="NAME",
+    multiple=True,
+    help="Likewise for a counter, unless that would lower it.",
+)
 @click.option("--job", "jobs", metavar="NAME", multiple=True, help="Likewise for the record of a job.")
-@click.option("--all", "everything", is_flag=True, help="Likewise for all that the files of --from have.")
+@click.option(
+    "--all", "everything", is_flag=True, help="Likewise for all that the files of --from have and the disks lack."
+)
 @click.option(
     "--set-counter",
     "values",
     metavar="NAME=VALUE",
     multiple=True,
     callback=_values,
-    help="Set a counter. Its next number follows VALUE.",
+    help="Raise a counter to VALUE, or to a higher value that a source has.",
 )
 @click.option("--owner", metavar="USER", help="The owner of the counters that you set.")
 @click.option("--space", default="default", metavar="NAME", help="The lockspace of the named counters and jobs.")
@@ -88,7 +96,9 @@ def recover(
     Data that is not lost is replaced only if you name it. Running programs follow. Whatever is replaced is first
     saved to a file, which --from can read.
 
-    If the command fails or is interrupted, run it again. The exit code is 0 also if there was nothing to do.
+    If the command fails or is interrupted, run it again. What programs have changed since then waits for your
+    choice. The exit code is 0 also if there was nothing to do. With --json, "changed" is true once the
+    installation has begun, even if it then fails.
     """
     from vsync.cli.recovery_report import report_of, show_report
     from vsync.recovery.plan import Wishes, make_plan
@@ -112,9 +122,7 @@ def recover(
             show_report(report)
         try:
             if not dry_run and _may_begin(plan, skip_unreadable, yes, as_json):
-                report["saved"] = _save(client, plan, save, skip_unreadable)
-                _carry_out(client, plan)
-                report["changed"] = True
+                _carry_out(client, plan, report, save, skip_unreadable)
         finally:
             if as_json:
                 print_json(report)
@@ -123,12 +131,18 @@ def recover(
     return 0
 
 
+def _undecided_text(plan: Plan) -> str:
+    choices = (each for each in (*plan.states.values(), *plan.facts.values()) if each.action == "undecided")
+    labels = ", ".join(dict.fromkeys(source.label for each in choices for source in each.holders))
+    return (
+        f"nothing shows which source is right for {plan.undecided} of the items, so nothing was changed; choose "
+        f"with --use SOURCE, or for one state with --use STATE=SOURCE. These have them: {labels}"
+    )
+
+
 def _may_begin(plan: Plan, skip_unreadable: bool, yes: bool, as_json: bool) -> bool:
     if plan.undecided:
-        raise click.ClickException(
-            f"nothing shows which source is the newest for {plan.undecided} of the items, so nothing was changed; "
-            "choose with --use SOURCE, or for one state with --use STATE=SOURCE"
-        )
+        raise click.ClickException(_undecided_text(plan))
     if plan.unread and not skip_unreadable:
         raise click.ClickException(
             f"a source that was not read may have the best copy, so nothing was changed: {plan.unread[0]}. "
@@ -162,21 +176,37 @@ def _save(client: Client, plan: Plan, file: str | None, skip_unreadable: bool) -
     return path
 
 
-def _carry_out(client: Client, plan: Plan) -> None:
-    from vsync.recovery.installing import end_loss, install
+def _carry_out(client: Client, plan: Plan, report: dict[str, Any], file: str | None, skip_unreadable: bool) -> None:
+    from vsync.recovery.installing import check_unchanged, end_loss, hold_writes, install
 
-    try:
-        install(client, plan, lambda name: say(f"Recovered {name!r}.", err=True))
+    with _repeatable("Nothing was changed"):
+        held = hold_writes(client, plan)
+    report["saved"] = _save(client, plan, file, skip_unreadable)
+    with _repeatable("Nothing was changed"):
+        check_unchanged(client, plan)
+    report["changed"] = True  # a request that fails may have taken effect
+    with _repeatable("The recovery is incomplete"):
+        install(client, plan, held, lambda name: say(f"Recovered {name!r}.", err=True))
         end_loss(client, plan)
+
+
+@contextlib.contextmanager
+def _repeatable(outcome: str) -> Iterator[None]:
+    try:
+        yield
     except NotConnected:
         raise
     except (VsyncError, TimeoutError, OSError) as error:
-        raise click.ClickException(f"{error}. The recovery is incomplete; repeat the command") from None
+        raise click.ClickException(f"{error}. {outcome}; repeat the command") from None
 
 
 def _outcome(plan: Plan, has_changed: bool) -> str:
     if has_changed:
         return "The loss has ended. Make a new backup, under a new name." if plan.found.losses else "Done."
-    if plan.has_work or plan.undecided:
+    if plan.undecided:
+        return f"Note: {_undecided_text(plan)}."
+    if plan.has_work:
         return "Nothing was changed."
+    if any(each.action == "keep" for each in (*plan.states.values(), *plan.facts.values())):
+        return "Nothing was changed: the disks keep what they have. A counter that is not lost is never lowered."
     return "There is no loss, so nothing was changed. To replace data, use --state, --counter, --job or --all."

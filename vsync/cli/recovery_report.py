@@ -11,7 +11,7 @@ from vsync.backup.file import FACTS, STATES
 from vsync.cluster.management.invited_hosts import time_text
 from vsync.helpers.text_table import say, show_all
 from vsync.recovery.plan import DELETED, INSTALL, INTACT, KEEP, UNDECIDED, Choice, Plan
-from vsync.recovery.sources import DISKS, Source, StateCopy, stored_facts
+from vsync.recovery.sources import DISKS, EXPORT, Source, StateCopy, stored_facts
 
 SHOWN_FACTS = 20  #: ``--json`` has all
 
@@ -35,7 +35,8 @@ def report_of(plan: Plan) -> Report:
         "unread": list(dict.fromkeys(text for _, text in found.unread)),
         "states": [_state(name, choice) for name, choice in plan.states.items()],
         "facts": facts,
-        "warnings": list(_warnings(facts, found.losses)),
+        "limits": plan.limits,
+        "warnings": [*_warnings(facts, found.losses), *_missing_owners(plan)],
     }
 
 
@@ -82,6 +83,12 @@ def _warnings(facts: list[Report], lost_stores: Container[str]) -> Iterator[str]
         yield "counters may repeat numbers that no source has seen, unless you raise them with --set-counter"
 
 
+def _missing_owners(plan: Plan) -> Iterator[str]:
+    for name, choice in plan.states.items():
+        if choice.action == INSTALL and choice.source and choice.source.kind == EXPORT and not plan.access(name):
+            yield f"no source has the owner of {name!r}, so it will be yours; change that with vsync states set"
+
+
 def _fact(key: bytes, choice: Choice, row: bytes | None) -> Report:
     describe = stored_facts().describe
     items = {source.label: next(describe({key: source.facts[key]})) for source in choice.holders}
@@ -110,6 +117,8 @@ def show_report(report: Report) -> None:
     if facts := sorted(report["facts"], key=lambda row: _ORDER.index(row["action"])):
         say("")
         _show_facts(facts)
+    if limits := ", ".join(f"{key} = {value}" for key, value in report["limits"].items()):
+        say(f"The limits of states rise to those of the files, where they are lower: {limits}.")
     for text in report["warnings"]:
         say(f"Warning: {text}.")
 

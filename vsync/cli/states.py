@@ -148,8 +148,8 @@ def import_(
     up any later writes, and ends a loss of this state.
 
     With --replace, running programs change to the imported data in one step, and never see an empty state. The
-    command first saves the previous state in the current directory, as NAME-OF-FILE.replaced. Writes that are
-    confirmed between these two steps are in neither. Only an operator changes the owner and the permissions.
+    command first saves the previous state in the current directory, as NAME-OF-FILE.replaced. Writes wait
+    meanwhile, and then fail. Only an operator changes the owner and the permissions.
     """
     from vsync.cluster.setup.place import writing
     from vsync.replicas.admin import ImportOptions, import_state

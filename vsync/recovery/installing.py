@@ -5,8 +5,9 @@ A state that has been installed is no longer lost, and a repetition leaves it al
 
 from __future__ import annotations
 
+import contextlib
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from pathlib import Path
 
 import msgpack
@@ -20,12 +21,24 @@ from vsync.recovery.plan import INSTALL, KEEP, Plan
 from vsync.recovery.sources import MEMBER, WAIT_S, Found, StateCopy, read_disks, stored_facts
 from vsync.replicas.admin import Follower, Import, ask
 from vsync.replicas.link import LONGEST_PAUSE_S, Answer
-from vsync.replicas.offers import STORE, seen_argument
+from vsync.replicas.offers import STORE, Reach, seen_argument
 from vsync.services.states.catalog import Catalog
+from vsync.services.states.messages import RESERVED
+from vsync.types.limits import STATES_PREFIX
 
 MEMBER_S = 30.0  #: how long a member may take to begin storing its copy
 MEMBER_UPLOADS = 3  #: how often it may begin that in vain
 SHOWN = 10  #: refused rows in an error
+
+
+def hold_writes(client: Client, plan: Plan) -> dict[str, StateImport]:
+    """Before ``save_replaced``: delay the writes to the states that are in use and will be replaced."""
+    found, held = plan.found, {}
+    for name, choice in plan.states.items():
+        if choice.action == INSTALL and name in found.disks.states and not found.is_lost(name):
+            held[name] = StateImport(Follower(client, name, WAIT_S), name, plan)
+            held[name].hold()
+    return held
 
 
 def save_replaced(client: Client, plan: Plan, path: Path, progress: Progress) -> list[str] | None:
@@ -38,19 +51,20 @@ def save_replaced(client: Client, plan: Plan, path: Path, progress: Progress) ->
     return write_backup(client, path, states=states, with_facts=with_facts, progress=progress).missing
 
 
-def install(client: Client, plan: Plan, on_installed: Callable[[str], None]) -> None:
+def install(
+    client: Client, plan: Plan, held: Mapping[str, StateImport], on_installed: Callable[[str], None]
+) -> None:
     """Raises ``VsyncError`` and ``TimeoutError``. ``on_installed`` gets the name of each state."""
-    if plan.found.losses:
-        _check_unchanged(client, plan)
+    if plan.limits:
+        _raise_limits(client, plan.limits)
     if plan.rows:
         _install_facts(client, plan)
     for name, choice in plan.states.items():
         has_members = any(source.kind == MEMBER for source in choice.holders)
         if choice.action == INSTALL or (choice.action == KEEP and has_members and plan.found.is_lost(name)):
             assert choice.source is not None
-            follower = Follower(client, name, WAIT_S)
-            _StateImport(follower, name, plan).install(choice.source.states[name], choice.source.label)
-            follower.group.leave()
+            state = held.get(name) or StateImport(Follower(client, name, WAIT_S), name, plan)
+            state.install(choice.source.states[name], choice.source.label)
             on_installed(name)
 
 
@@ -68,7 +82,7 @@ def end_loss(client: Client, plan: Plan) -> None:
         stored_facts().end_doubt(client, WAIT_S)
 
 
-def _check_unchanged(client: Client, plan: Plan) -> None:
+def check_unchanged(client: Client, plan: Plan) -> None:
     """While the command was asking and saving, another one may have ended the loss, or a disk may have returned."""
 
     def compared(found: Found) -> object:
@@ -76,26 +90,46 @@ def _check_unchanged(client: Client, plan: Plan) -> None:
         states = {name: found.disks.states[name] for name in found.lost_states}
         return found.losses.keys(), found.catalog.whole_since, rows, states
 
-    if compared(read_disks(client)) != compared(plan.found):
+    if plan.found.losses and compared(read_disks(client)) != compared(plan.found):
         raise VsyncError("the lost data has changed since it was shown")
+
+
+def _raise_limits(client: Client, limits: Mapping[str, int]) -> None:
+    """The nodes refuse this while one is absent or runs 0.7.0. A state that then does not fit names the remedy."""
+    now = ask(client, "limits", {}, WAIT_S)["settings"]
+    wanted = {STATES_PREFIX + key: value for key, value in limits.items()}
+    if higher := {key: value for key, value in wanted.items() if value > now.get(key, value)}:
+        with contextlib.suppress(RequestFailed):
+            ask(client, "set_limits", {"settings": higher}, WAIT_S)
 
 
 def _install_facts(client: Client, plan: Plan) -> None:
     facts = stored_facts()
-    if refused := facts.install(client, plan.rows, WAIT_S):
+    if refused := facts.install(client, plan.rows, WAIT_S, before=plan.found.disks.facts):
         items = list(facts.describe({key: plan.rows[key] for key in refused}))
         texts = [f"{item.kind} {item.name!r}: {refused[item.key].text}" for item in items[:SHOWN]]
         raise VsyncError(f"{len(items)} of the facts were not installed ({'; '.join(texts)})")
 
 
-class _StateImport(Import):
-    """Replaces a state only while that is the one which the plan has found."""
+class StateImport(Import):
+    """Replaces a state only while that is the one which the plan has found, with no entry that was not saved."""
 
     def __init__(self, follower: Follower, name: str, plan: Plan) -> None:
         super().__init__(follower, name, None)
-        self._plan = plan
+        self._plan, before = plan, plan.found.disks.states.get(name)
+        self._saved = (before and before.last_entry) or 0  # the file is written later, so it has at least this
+
+    def hold(self) -> None:
+        """Claim the upload, which makes the nodes delay writes."""
+        self.follow()
+        self._step("claim")
+        self._saved = self.follow()["index"]
+
+    def _save(self, replaced: Answer) -> Reach:
+        return tuple(replaced["generation"]), self._saved
 
     def follow(self) -> Answer:
+        """Return a plan, unless the state is another one than the recovery has found."""
         if self._has_changed(answer := self._follower.follow()):
             raise RequestFailed("overtaken", f"a program has resumed, created or deleted {self._name!r} meanwhile")
         return answer
@@ -105,17 +139,19 @@ class _StateImport(Import):
         return (tuple(answer["generation"]) if answer["exists"] else None) != (before.place if before else None)
 
     def install(self, copy: StateCopy, label: str) -> None:
-        answer = self.follow()
+        """Begin a generation with this copy, and leave the group."""
+        answer, access = self.follow(), self._plan.access(self._name)
         seen = seen_argument(answer, self._plan.seen(self._name))
         if copy.contents is not None:
-            owner, permissions = (None, None) if copy.access is None else (copy.access[:2], copy.access[2])
+            owner, permissions = (None, None) if access is None else (access[:2], access[2])
             self.run(
                 copy.contents(), {"since": answer["since"], "version": copy.version, **seen}, owner, permissions
             )
         elif copy.member is not None:
-            self._let_member_store(copy, label, msgpack.packb((STORE, copy.member, seen.get("seen", ()))))
+            self._let_member_store(access, label, msgpack.packb((STORE, copy.member, seen.get("seen", ()))))
         else:
             self._resume(seen)
+        self._follower.group.leave()
 
     def _resume(self, seen: Answer) -> None:
         """Accepting the loss would do the same, but would not tell the members that their copies were seen."""
@@ -126,7 +162,10 @@ class _StateImport(Import):
                 if error.code != "again":
                     raise
 
-    def _let_member_store(self, copy: StateCopy, label: str, hint: bytes) -> None:
+    def _let_member_store(self, access: tuple[int, int, int] | None, label: str, hint: bytes) -> None:
+        owned = {"owner": access[:2], "permissions": access[2]} if access else {}
+        if owned and not self.follow()["exists"]:  # else it would belong to the member's user at first
+            self._repeat("claim", upload=RESERVED, **owned)
         deadline, uploads, was_uploading = time.monotonic() + MEMBER_S, 0, False
         while not self._has_changed(answer := self._follower.follow()):
             uploads += answer["uploading"] and not was_uploading
@@ -141,8 +180,5 @@ class _StateImport(Import):
                     "source with --use"
                 )
             time.sleep(LONGEST_PAUSE_S / 5)
-        # A state that the disks lacked now belongs to the member's user, which may not have been its owner.
-        others = (source.states[self._name] for source in self._plan.states[self._name].holders)
-        access = next((each.access for each in others if each.access and each.generation == copy.generation), None)
-        if access is not None:
-            self.set_access(answer.get("access"), access[:2], access[2])
+        if owned and tuple(answer.get("access", ())) != access:  # a member cannot change those of a stored state
+            self._repeat("set_access", **owned)

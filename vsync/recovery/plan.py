@@ -1,15 +1,20 @@
-"""Decides what a recovery installs. Data that is intact is replaced only if the operator has named it."""
+"""Decides what a recovery installs. Data that is intact is replaced only if the operator has named it.
+
+A command may be repeated after programs have used what it has installed. So a counter that is not lost is never
+lowered, and whatever else programs may have changed since an earlier run waits for the operator's choice.
+"""
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from vsync.backup.file import FACTS
+from vsync.backup.file import FACTS, STATES
 from vsync.errors import ConfigError
 from vsync.monitoring.extension import FactKind
-from vsync.recovery.ranking import best_of_fact, best_of_state
+from vsync.recovery.ranking import best_of_fact, best_of_state, may_share_cluster
 from vsync.recovery.sources import MEMBER, Found, Source, stored_facts
 from vsync.replicas.offers import Reach
 
@@ -47,6 +52,7 @@ class Plan:
     states: dict[str, Choice] = field(default_factory=dict)
     facts: dict[bytes, Choice] = field(default_factory=dict)
     rows: dict[bytes, bytes] = field(default_factory=dict)  #: the facts to install
+    limits: dict[str, int] = field(default_factory=dict)  #: The limits of states rise to these values.
     unread: list[str] = field(default_factory=list)  #: sources of a lost store that were not read, for people
 
     @property
@@ -60,14 +66,23 @@ class Plan:
         return bool(self.found.losses or self.rows or any(each.action == INSTALL for each in self.states.values()))
 
     def seen(self, name: str) -> list[Reach]:
-        """Return the copies of a state that the operator has been shown."""
-        copies = [source.states[name] for source in self.states[name].holders]
+        """Return the copies that members may give up. That of a rejected member is in no file, so it stays."""
+        choice = self.states[name]
+        copies = [each.states[name] for each in choice.holders if each.kind != MEMBER or each is choice.source]
         places = {each.generation: each.place for each in reversed(copies) if each.place}  # stores know best
         return [
             (place, each.last_entry)
             for each in copies
             if (place := places.get(each.generation)) and each.last_entry is not None
         ]
+
+    def access(self, name: str) -> tuple[int, int, int] | None:
+        """Return the owner, group and permissions of a state to install. A member or an old export tells none."""
+        choice = self.states[name]
+        assert choice.source is not None
+        own, copies = choice.source.states[name], [each.states[name] for each in choice.holders]
+        ranked = own, *(each for each in copies if each.generation == own.generation), *copies
+        return next((each.access for each in ranked if each.access), None)
 
 
 def make_plan(found: Found, wishes: Wishes) -> Plan:
@@ -115,10 +130,16 @@ class _Planner:
         labels = ", ".join(source.label for source in self._all)
         raise ConfigError(f"--use {text} names no source, or a state that it lacks; the sources are {labels}")
 
-    def _choice(self, holders: list[Source], best: list[Source], are_equal: bool) -> Choice:
+    def _is_of_this_cluster(self, source: Source) -> bool:
+        """A cluster that has lost all disks has a new id, so ``--all`` compares only the names."""
+        own, other = (each.cluster.rpartition("/")[0] or each.cluster for each in (self._disks, source))
+        return may_share_cluster(source, self._disks) or (self._wishes.everything and own == other)
+
+    def _choice(self, holders: list[Source], best: list[Source], are_equal: bool, is_named: bool) -> Choice:
         if not best:
             return Choice(DELETED, holders)
-        source = best[0] if are_equal else next((each for each in self._preferred if each in best), None)
+        obvious = [each for each in best if are_equal and (is_named or self._is_of_this_cluster(each))]
+        source = next((each for each in (*obvious, *self._preferred) if each in best), None)
         return Choice(UNDECIDED if source is None else KEEP if source is self._disks else INSTALL, holders, source)
 
     # -- states
@@ -126,7 +147,15 @@ class _Planner:
     def choose_states(self) -> None:
         names = {name for source in self._others for name in source.states}
         for name in sorted({*names, *self._found.lost_states, *self._wishes.states, *self._forced}):
-            self.plan.states[name] = self._choose_state(name)
+            self.plan.states[name] = choice = self._choose_state(name)
+            if choice.action == INSTALL and (STATES in self._found.losses or self._wishes.everything):
+                self._take_limits(choice)
+
+    def _take_limits(self, choice: Choice) -> None:
+        """A state may fit only under the limits that it had. Those that an operator has set here stay."""
+        if choice.source is not None and self._found.catalog.limits is None:
+            for key, value in choice.source.limits.items():
+                self.plan.limits[key] = max(value, self.plan.limits.get(key, 0))
 
     def _choose_state(self, name: str) -> Choice:
         holders = [source for source in self._all if name in source.states]
@@ -135,7 +164,7 @@ class _Planner:
             sources = self._all
         elif is_named or (self._wishes.everything and any(name in each.states for each in self._files)):
             sources = [*self._files, *(each for each in holders if each.kind == MEMBER)]
-        elif name in self._forced:
+        elif name in self._forced and not self._found.losses:  # else an earlier run may have installed it
             raise ConfigError(f"the state {name!r} is not lost; to replace it, add --state {name}")
         else:
             return Choice(INTACT, holders)
@@ -146,7 +175,18 @@ class _Planner:
             best = best_of_state(
                 name, [*(each for each in self._preferred if each in sources), *sources], not is_named
             )
-        return self._choice(holders, best, len(best) == 1)
+        if name not in self._forced and self._may_undo_writes(name, best, is_named):
+            best = [self._disks, *best]
+        return self._choice(holders, best, len(best) == 1, is_named or name in self._forced)
+
+    def _may_undo_writes(self, name: str, best: list[Source], is_named: bool) -> bool:
+        """True if the state is in use, and was not named, or may be what an earlier run has installed."""
+        own = self._disks.states.get(name)
+        if own is None or not own.last_entry or not best or self._found.is_lost(name):
+            return False
+        return not is_named or (
+            own.is_resumed and all(each.states[name].generation != own.generation for each in best)
+        )
 
     # -- facts
 
@@ -177,7 +217,12 @@ class _Planner:
         else:
             return Choice(INTACT, holders)
         best = best_of_fact(key, sources, not is_named)
-        choice = self._choice(holders, best, len({source.facts[key] for source in best}) == 1)
+        if best and FACTS not in self._found.losses and key in self._disks.facts:
+            if (value := _count(key, self._disks.facts[key])) is None:
+                best = [self._disks, *best]
+            else:
+                best = [each for each in best if _is_above(_count(key, each.facts[key]), value)] or [self._disks]
+        choice = self._choice(holders, best, len({source.facts[key] for source in best}) == 1, is_named)
         is_same = choice.source is not None and choice.source.facts[key] == self._disks.facts.get(key)
         return choice._replace(action=KEEP) if is_same else choice
 
@@ -187,6 +232,24 @@ class _Planner:
         existing = self.plan.rows.get(key) or (holders[0].facts[key] if holders else None)
         if existing is None and owner is None:
             raise ConfigError(f"no source has the counter {name!r}; to create it, name its user with --owner")
-        row = facts.counter_row(key, value, existing, owner or 0)
+        counts = [_count(key, each.facts[key]) for each in holders]
+        row = facts.counter_row(
+            key, max([value, *(each for each in counts if each is not None)]), existing, owner or 0
+        )
         self.plan.rows[key] = row if owner is None else facts.with_owner(key, row, owner)
         self.plan.facts[key] = Choice(INSTALL, holders)
+        if self.plan.rows[key] == self._disks.facts.get(key):
+            del self.plan.rows[key]
+            self.plan.facts[key] = Choice(KEEP, holders, self._disks)
+
+
+def _count(key: bytes, row: bytes) -> int | None:
+    """Return the value of a row, if that is a counter and has one."""
+    item = next(stored_facts().describe({key: row}))
+    with contextlib.suppress(ValueError):
+        return int(item.value) if item.kind == "counter" else None
+    return None
+
+
+def _is_above(count: int | None, other: int) -> bool:
+    return count is not None and count > other

@@ -3,7 +3,7 @@
 * Of two files with the same history, the one with the higher stamp is newer. If that one is complete and lacks an
   item, the item was deleted. If it has gaps, any of its rows may be outdated.
 * Of two copies of a state in the same generation, the one with more entries is newer. A change of its owner or
-  permissions adds no entry.
+  permissions adds no entry. A member's word beats a file only if a node has checked that it may write the state.
 
 After a loss, the stamp of the disks is that of the loss. So no stamp ranks them, and they never show a deletion.
 A node that was cut off may have unconfirmed entries in the place of confirmed ones. So its entries count only if
@@ -60,7 +60,7 @@ def _newer(source: Source, sources: Sequence[Source], store: str) -> list[tuple[
         for other in sources
         if (later := other.ages.get(store)) is not None
         and later.stamp[:2] > age.stamp[:2]
-        and _may_share_cluster(source, other)
+        and may_share_cluster(source, other)
         and (later.stamp.view == age.stamp.view or later.lineage == age.lineage != 0)
     ]
 
@@ -68,6 +68,8 @@ def _newer(source: Source, sources: Sequence[Source], store: str) -> list[tuple[
 def _covers(source: Source, other: Source, name: str) -> bool:
     """The further entries of an earlier file may be unconfirmed ones, so they do not beat a later file."""
     own, others = source.states[name], other.states[name]
+    if own.is_unchecked and others.member is None:
+        return False
     is_same_access = None in (own.access, others.access) or own.access == others.access
     is_enough = is_same_access or own.last_entry != others.last_entry
     return _reaches(source, other, name) and is_enough and not _newer(source, [other], STATES)
@@ -100,10 +102,10 @@ def _has_batches(state: State, other: State) -> Iterator[bool | None]:
 
 
 def _is_alike(source: Source, other: Source, name: str) -> bool:
-    return source.states[name].generation == other.states[name].generation and _may_share_cluster(source, other)
+    return source.states[name].generation == other.states[name].generation and may_share_cluster(source, other)
 
 
-def _may_share_cluster(source: Source, other: Source) -> bool:
+def may_share_cluster(source: Source, other: Source) -> bool:
     """A member does not tell its cluster, and a file that was set aside has only the name."""
     first, second = sorted((source.cluster, other.cluster), key=len)
     return first in ("", second, second.rpartition("/")[0])

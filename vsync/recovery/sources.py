@@ -18,7 +18,7 @@ from vsync.backup.file import FACTS, STATES, Progress, is_standard_input, open_b
 from vsync.backup.node_copy import NodeCopy
 from vsync.client.client import Client
 from vsync.cluster.keystore.backup import COMMENT
-from vsync.errors import ConfigError, SnapshotError, StateDirectoryError, VsyncError
+from vsync.errors import ConfigError, StateDirectoryError, VsyncError
 from vsync.monitoring.extension import StoredFacts, load_extension
 from vsync.monitoring.health.stores import outdated
 from vsync.replicas import importing
@@ -56,6 +56,9 @@ class StateCopy(NamedTuple):
     version: int = 0
     contents: Callable[[], Contents] | None = None  #: only of a file
     member: MemberKey | None = None
+    #: Of a member whose state the disks lack. Any user can join such a group, and report any copy.
+    is_unchecked: bool = False
+    is_resumed: bool = False  #: Its generation has begun with a recovery, an import or ``resume()``.
 
 
 class Age(NamedTuple):
@@ -80,6 +83,7 @@ class Source:
     states: dict[str, StateCopy] = field(default_factory=dict)
     facts: dict[bytes, bytes] = field(default_factory=dict)  #: only the rows that can be installed
     ages: dict[str, Age] = field(default_factory=dict)  #: by store
+    limits: Mapping[str, int] = field(default_factory=dict)  #: of states, by the keys of ``[states]``
     is_named: bool = False  #: The operator has given this file.
 
 
@@ -139,7 +143,7 @@ def read_disks(client: Client) -> Found:
         found.lost_states = {name for name, state in states.items() if state.doubt}
         doubt = catalog.doubt or next((states[name].doubt for name in sorted(found.lost_states)), "")
         # A restored cluster has a new id, but the generations of the backup.
-        found.disks.cluster = "" if doubt == NOT_BINDING else node.cluster
+        found.disks.cluster = node.cluster.rpartition("/")[0] if doubt == NOT_BINDING else node.cluster
         _check_confirmed(node, bool(doubt))
     else:
         found.disks.notes.append("this daemon is too old to show what they have")
@@ -182,6 +186,7 @@ def _ask_members(client: Client, status: Status, found: Found) -> None:
             copies = members.setdefault(label, Source(label, MEMBER, notes=[row["name"]])).states
             key = row["node"], row["session"]
             copy = StateCopy(row["generation"], _place_of(row["generation"]), row["applied"], member=key)
+            copy = copy._replace(is_unchecked=name not in found.disks.states)
             copies[name] = max(
                 copies.get(name, copy), copy, key=lambda each: (each.place or (), each.last_entry or 0)
             )
@@ -281,23 +286,15 @@ def _begins_with(path: str, start: bytes) -> bool:
 
 
 def _export(path: str, label: str) -> Source:
-    def whole() -> tuple[importing.Snapshot, importing.Imported]:
-        if (file := importing.read(path, with_state=True)) is None or file.position is None:
-            raise SnapshotError(f"{path} has no state: it is corrupt, or was never saved")
-        return file, importing.Imported.of(path, file)
-
-    def contents() -> Contents:
-        content = whole()[1]
-        return Contents(content.state, content.queued)
-
-    file, content = whole()
+    file, contents = importing.stream(path)
     assert file.position is not None
-    copy = StateCopy(file.position.generation, None, None, file.access, content.version, contents)
+    copy = StateCopy(file.position.generation, None, None, file.access, file.version, contents)
     return Source(label, EXPORT, file.cluster, int(os.path.getmtime(path)), states={file.name: copy})
 
 
 def _add_stores(source: Source, stores: Mapping[str, SavedStore], is_verified: bool) -> None:
     catalog = Catalog(stores[STATES].rows if STATES in stores else {})
+    source.limits = catalog.limits.values if catalog.limits else {}
     for name, saved in stores.items():
         if name == STATES:
             _add_states(source, catalog, saved.read_block, is_verified)
@@ -326,7 +323,14 @@ _ReadBlock = Callable[[bytes], bytes | None]
 
 def _copy_of(state: State) -> StateCopy:
     uid, gid, permissions = state.access
-    return StateCopy(generation_text(state), state.generation, state.index, (uid, gid, permissions), state.version)
+    return StateCopy(
+        generation_text(state),
+        state.generation,
+        state.index,
+        (uid, gid, permissions),
+        state.version,
+        is_resumed=state.is_resumed,
+    )
 
 
 def _add_states(source: Source, catalog: Catalog, read_block: _ReadBlock, is_verified: bool) -> None:

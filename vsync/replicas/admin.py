@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from io import BytesIO
 from typing import Any, NamedTuple
 
@@ -14,9 +14,11 @@ import msgpack
 from vsync.client.client import Client, Embedded, connect
 from vsync.errors import RequestFailed, SnapshotError
 from vsync.helpers.timeouts import countdown, seconds_to_wait
-from vsync.replicas.importing import Imported, exported, read
+from vsync.replicas.importing import exported, stream
 from vsync.replicas.link import FIRST_PAUSE_S, LONGEST_PAUSE_S, NOWHERE, Answer, Place
+from vsync.replicas.offers import Reach
 from vsync.replicas.upload import Contents, pieces_of
+from vsync.services.states.messages import REPLACING
 from vsync.types.status.replicas import StateRow
 
 _DELAYS = ("wait", "again", "backpressure", "busy")
@@ -169,11 +171,9 @@ class ImportOptions(NamedTuple):
 def import_state(client: Client, path: str, options: ImportOptions, timeout: float) -> tuple[str, str]:
     """Store the state of a file, whether or not that is the newest. Return its name, and a note for people."""
     try:
-        file = read(path, with_state=True)
+        file, content = stream(path)
     except OSError as error:
         raise SnapshotError(f"{path} cannot be read: {error.strerror}") if error.errno else error from None
-    if file is None or file.position is None:
-        raise SnapshotError(f"{path} has no state: it is corrupt, is no snapshot, or was never saved")
     name = file.name if options.name is None else options.name
     upload = Import(Follower(client, name, timeout), name, options.save_replaced)
     answer, note = upload.follow(), ""
@@ -186,9 +186,10 @@ def import_state(client: Client, path: str, options: ImportOptions, timeout: flo
         if owner is not None and owner != (os.geteuid(), os.getegid()):
             note = f"The file's owner is {owner[0]}:{owner[1]}. An operator can restore that with vsync states set."
         owner, permissions = None, None if answer["exists"] else permissions
-    content, origin = Imported.of(path, file), {"since": answer["since"]}
-    contents, owner = Contents(content.state, content.queued), options.owner or owner
-    upload.run(contents, origin | {"version": content.version}, owner, options.permissions or permissions)
+    elif file.access is None and not answer["exists"] and not options.owner:
+        note = "The file names no owner, so the state is yours. Give it to its programs with vsync states set."
+    origin, owner = {"since": answer["since"], "version": file.version}, options.owner or owner
+    upload.run(content(), origin, owner, options.permissions or permissions)
     return name, note
 
 
@@ -197,7 +198,7 @@ class Import:
 
     def __init__(self, follower: Follower, name: str, save_replaced: Callable[[Export], None] | None) -> None:
         self._follower, self._name, self._save_replaced = follower, name, save_replaced
-        self._upload = os.urandom(8)
+        self._upload = REPLACING + os.urandom(8)
 
     def follow(self) -> Answer:
         """Return a plan, unless the state is one that must not be replaced."""
@@ -217,30 +218,28 @@ class Import:
             for piece, is_extra in pieces_of(contents):
                 self._step("piece", number=count, data=piece, first=True)
                 count, extra = count + 1, extra + is_extra
-            if (replaced := self.follow())["exists"]:
-                if self._save_replaced is not None:
-                    self._save_replaced(self._export_previous())
-                self.set_access(replaced.get("access"), owner, permissions)
+            if (replaced := self.follow())["exists"] and "access" in replaced:
+                origin = {**origin, "replaces": self._save(replaced), "owner": owner, "permissions": permissions}
+            elif replaced["exists"] and replaced["lost"]:  # it takes no write, so it needs no condition
+                self._save(replaced)
+            elif replaced["exists"]:
+                raise RequestFailed("older_node", f"this daemon is too old to replace {self._name!r}; upgrade it")
             self._step("begin", pieces=count, extra=extra, resumed=True, imported=True, **origin)
         except RequestFailed:  # after other errors the session closes, which releases the claim too
             with contextlib.suppress(RequestFailed):
                 self._step("abandon")
             raise
 
-    def _export_previous(self) -> Export:
+    def _save(self, replaced: Answer) -> Reach:
+        """Save the state of this plan, and return an entry up to which it is certainly saved."""
+        assert self._save_replaced is not None
         try:
-            return _export_with(self._follower, self._name)
+            export = _export_with(self._follower, self._name)
         except TimeoutError as error:
             remedy = "If no node has all of it, give it up with vsync states delete, and repeat the import"
             raise TimeoutError(f"{self._name!r} cannot be saved, so it stays as it is: {error}. {remedy}") from None
-
-    def set_access(
-        self, before: Sequence[int] | None, owner: tuple[int, int] | None, permissions: int | None
-    ) -> None:
-        """This comes first, so that nobody can read the new data under the old permissions."""
-        is_same = before is not None and owner in (None, tuple(before[:2])) and permissions in (None, before[2])
-        if (owner or permissions) and not is_same:
-            self._repeat("set_access", owner=owner, permissions=permissions)
+        self._save_replaced(export)
+        return tuple(replaced["generation"]), replaced["index"]
 
     def _step(self, verb: str, **args: Any) -> None:
         self._repeat(verb, upload=self._upload, **args)

@@ -13,6 +13,8 @@ import pytest
 
 import dlm
 import vsync
+from dlm.table.facts import installation
+from tests.mutation import fails_with, reverted
 from tests.timers import LiveCluster, timers
 from tests.vsync.memory_nodes import WAIT
 from tests.vsync.recovery.procedures import commands_of
@@ -21,7 +23,8 @@ from tests.waiting import until
 from vsync.backup import node_copy
 from vsync.cli import run
 from vsync.recovery import installing, sources
-from vsync.services.states import catalog, quotas
+from vsync.replicas.importing import exported
+from vsync.services.states import catalog, quotas, service
 from vsync.transport.in_memory import MemoryHub
 from vsync.types.node_list import Peer
 from vsync.types.views import ClusterConfig
@@ -119,6 +122,12 @@ def is_lost(cluster, name="prices"):
     return True
 
 
+def is_same_cluster(cluster):
+    """Otherwise ``--use disks`` would leave undecided what only the backup has."""
+    disks, backup = cluster.recover("--from", "cluster.backup", "--dry-run", "--json").json["sources"][:2]
+    return disks["cluster"] == backup["cluster"]
+
+
 # -- the procedures
 
 
@@ -142,6 +151,7 @@ def test_most_disks_are_lost(cluster):
     cluster.start(1, 2, 3)
     assert is_lost(cluster)
     cluster.follow("Most disks are lost")
+    assert is_same_cluster(cluster)
     assert (cluster.text(), cluster.count_on()) == (b"ab", 3)
 
 
@@ -152,6 +162,7 @@ def test_most_machines_are_lost(cluster):
     cluster.start(1)
     until(lambda: cluster.nodes[1].status()["view"], "a view")
     cluster.follow("Most machines are permanently lost")
+    assert is_same_cluster(cluster)
     assert (cluster.text(), cluster.count_on()) == (b"ab", 3)
 
 
@@ -163,6 +174,10 @@ def test_all_disks_are_lost(cluster):
     cluster.start(1)
     cluster.follow("All disks are lost")
     assert (cluster.text(), cluster.count_on()) == (b"a", 2)
+    cluster.write(b"c")
+    cluster.recover("--from", "cluster.backup", "--all", code=1)
+    cluster.recover("--from", "cluster.backup", "--all", "--use", "disks")
+    assert (cluster.text(), cluster.count_on()) == (b"ac", 3)
 
 
 @pytest.mark.long
@@ -189,7 +204,7 @@ def test_a_state_and_a_counter_that_were_destroyed_by_mistake(cluster):
     state, counter = sorted(Path().glob("replaced-*"), key=lambda path: path.stat().st_mtime_ns)
     cluster.recover("--from", str(state), "--state", "prices")
     cluster.recover("--from", str(counter), "--counter", "invoices")
-    assert (cluster.text(), cluster.count_on()) == (b"ab", 3)
+    assert (cluster.text(), cluster.count_on()) == (b"ab", 5002)
 
 
 # -- during a loss
@@ -227,20 +242,64 @@ def test_a_state_returns_with_its_pieces_its_blocks_and_its_queued_writes(cluste
         assert cluster.text() == expected
 
 
-@pytest.mark.long
-def test_the_copy_of_a_member_beats_an_older_backup_unless_the_operator_rejects_it(cluster):
+@contextlib.contextmanager
+def member_with_more(cluster):
+    """The disks lack the state. ``owned.backup`` has ``ab`` and another owner, and the member has ``abc``."""
     cluster.fill()
     cluster.run("states", "set", "prices", "--owner", "12:34")
-    for use, expected in (((), b"abc"), (("--use", "prices=owned.backup"), b"abc")):
-        cluster.run("backup", "owned.backup")
-        with vsync.connect("1.sock") as client, (log := Log()).open(client, "prices") as member:
-            member.write(b"d" if use else b"c", WAIT)
-            cluster.lose("1/states.db")
-            until(lambda: "lost" in cluster.run("groups").out, "the member's return")
-            cluster.recover("--from", "owned.backup", *use)
+    cluster.run("backup", "owned.backup")
+    with vsync.connect("1.sock") as client, (log := Log()).open(client, "prices") as member:
+        member.write(b"c", WAIT)
+        cluster.lose("1/states.db")
+        until(lambda: "lost" in cluster.run("groups").out, "the member's return")
+        yield member, log
+
+
+@pytest.mark.long
+def test_an_unchecked_member_must_be_chosen_and_its_copy_has_the_owner_from_the_start(cluster, monkeypatch):
+    def repeat(self, verb, **args):
+        assert verb != "set_access"
+        real(self, verb, **args)
+
+    real = installing.Import._repeat
+    monkeypatch.setattr(installing.Import, "_repeat", repeat)
+    with member_with_more(cluster) as (member, log):
+        (row,) = cluster.recover("--from", "owned.backup", "--dry-run", "--json").json["states"]
+        cluster.recover("--from", "owned.backup", "--use", row["copies"][-1]["source"])
+        member.sync(WAIT)
+    assert (log.text, listed(cluster.nodes[1], "prices")["owner"], row["action"]) == (b"abc", 12, "undecided")
+
+
+@pytest.mark.long
+def test_a_member_keeps_a_copy_that_the_operator_rejects(cluster):
+    with member_with_more(cluster) as (member, log):
+        cluster.recover("--from", "owned.backup", "--use", "prices=owned.backup")
+        with pytest.raises(vsync.StateLost):
             member.sync(WAIT)
-        assert (log.text, listed(cluster.nodes[1], "prices")["owner"]) == (expected, 12)
-        Path("owned.backup").unlink()
+    assert (log.text, cluster.text()) == (b"abc", b"ab")
+
+
+@pytest.mark.long
+def test_an_export_without_an_owner_gets_that_of_another_source(cluster):
+    cluster.fill()
+    cluster.run("states", "set", "prices", "--owner", "12:34")
+    cluster.run("backup", "owned.backup")
+    Path("export").write_bytes(b"".join(exported("prices", "", (1, 1, 1), 0, [b"x"], [])))
+    cluster.lose("1/states.db")
+    cluster.recover("--from", "owned.backup", "--from", "export", "--use", "export")
+    assert (cluster.text(), listed(cluster.nodes[1], "prices")["owner"]) == (b"x", 12)
+
+
+@pytest.mark.long
+def test_the_limits_of_a_backup_return_with_its_states(cluster, monkeypatch):
+    monkeypatch.setitem(quotas.STATE_SETTINGS, "user_states", 1)
+    cluster.fill()
+    cluster.run("config", "set", "states.user_states=2")
+    cluster.write(b"x", "other")
+    cluster.run("backup", "cluster.backup")
+    cluster.lose("1/states.db")
+    cluster.recover("--from", "cluster.backup")
+    assert (cluster.text(), cluster.text("other")) == (b"ab", b"x")
 
 
 @pytest.mark.long
@@ -280,15 +339,15 @@ def test_a_failure_leaves_the_loss_in_force_and_a_repetition_continues(cluster, 
     cluster.write(b"x", "second")
     cluster.run("backup", "cluster.backup")
     cluster.lose("1/states.db", "1/facts.db")
-    words, real = ("--from", "cluster.backup", "--set-counter", "invoices=70"), installing._StateImport.install
+    words, real = ("--from", "cluster.backup", "--set-counter", "invoices=70"), installing.StateImport.install
     with monkeypatch.context() as patch:
-        patch.setattr(installing._StateImport, "install", fail_at_second)
-        cluster.recover(*words, code=130)
+        patch.setattr(installing.StateImport, "install", fail_at_second)
+        assert cluster.recover(*words, "--json", code=130).json["changed"]
     with pytest.raises(dlm.InvalidRequest):
         cluster.count_on()
     assert is_lost(cluster, "second")
     cluster.write(b"c")
-    cluster.recover(*words)
+    cluster.recover(*words, "--use", "prices=cluster.backup")
     assert (cluster.text(), cluster.text("second"), cluster.count_on()) == (b"abc", b"x", 71)
 
 
@@ -385,6 +444,65 @@ def test_a_file_that_another_node_has_set_aside_must_be_supplied(cluster, monkey
 # -- without a loss
 
 
+@pytest.mark.long
+def test_a_repetition_undoes_nothing_that_programs_have_done_since(cluster):
+    cluster.fill()
+    words = "--from", "cluster.backup", "--state", "prices", "--set-counter", "invoices=50"
+    cluster.recover(*words)
+    cluster.write(b"c")
+    assert cluster.count_on() == 51
+    assert "--use" in cluster.recover(*words, "--dry-run").out
+    cluster.recover(*words, code=1)
+    assert not cluster.recover(*words, "--use", "disks", "--json").json["changed"]
+    assert (cluster.text(), cluster.count_on()) == (b"ac", 52)
+
+
+def after_saving(monkeypatch, action):
+    def save_replaced(*args):
+        missing = real(*args)
+        action()
+        return missing
+
+    real = installing.save_replaced
+    monkeypatch.setattr(installing, "save_replaced", save_replaced)
+
+
+@pytest.mark.long
+@fails_with(reverted(installation.on_install, "elif install.expected and", "elif False and"))
+def test_a_counter_that_passes_the_new_value_after_the_saving_is_not_lowered(cluster, monkeypatch):
+    cluster.fill()
+    after_saving(monkeypatch, lambda: cluster.count_on(100))
+    cluster.recover("--set-counter", "invoices=50", code=1)
+    assert cluster.count_on() == 103
+
+
+@pytest.mark.long
+@fails_with(reverted(catalog.Catalog._replace, "!= saved:", "is None:"))
+def test_a_state_with_a_write_after_the_saving_keeps_its_data_and_its_owner(cluster, monkeypatch):
+    cluster.fill()
+    cluster.run("states", "set", "prices", "--owner", "12:34")
+    monkeypatch.setattr(service, "REPLACING", b"nothing delays writes")
+    after_saving(monkeypatch, lambda: cluster.write(b"c"))
+    cluster.recover("--from", "cluster.backup", "--state", "prices", code=1)
+    assert (cluster.text(), listed(cluster.nodes[1], "prices")["owner"]) == (b"abc", 12)
+
+
+@pytest.mark.long
+def test_writes_wait_while_their_state_is_saved_and_replaced(cluster, monkeypatch):
+    def write():
+        with pytest.raises(TimeoutError):
+            running.write(b"c", 0.2)
+
+    cluster.fill()
+    after_saving(monkeypatch, write)
+    with (log := Log()).open(cluster.nodes[1], "prices") as running:
+        running.sync(WAIT)
+        cluster.recover("--from", "cluster.backup", "--state", "prices")
+        running.sync(WAIT)
+        running.write(b"d", WAIT)
+    assert log.text == b"ad"
+
+
 def test_nothing_changes_without_a_name_a_confirmation_or_valid_input(cluster, monkeypatch):
     cluster.fill()
     backup, state = ("--from", "cluster.backup"), ("--from", "cluster.backup", "--state", "prices")
@@ -414,13 +532,12 @@ def test_the_choice_warns_of_counters_that_may_repeat_numbers(cluster):
 
     cluster.fill()
     assert warnings("--from", "cluster.backup") == warnings("--set-counter", "invoices=2") == []
-    for words in ("--set-counter", "invoices=1"), ("--from", "cluster.backup", "--all"):
-        (text,) = warnings(*words)
-        assert "'invoices' will be 1, but is 2 in disks" in text
-        assert text in cluster.recover(*words, "--dry-run").out
+    assert warnings("--set-counter", "invoices=1") == warnings("--from", "cluster.backup", "--all") == []
     cluster.lose("1/facts.db")
     (text,) = warnings("--from", "later.backup")
     assert "--set-counter" in text
+    files = "--from", "cluster.backup", "--from", "later.backup"
+    assert warnings(*files, "--set-counter", "invoices=1") == [text]
 
 
 @pytest.mark.long

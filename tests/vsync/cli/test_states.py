@@ -139,6 +139,29 @@ def test_a_replacement_saves_the_state_and_running_members_follow(node, command)
         assert text_of(node, file) == text
 
 
+def test_a_replacement_that_a_write_overtakes_changes_neither_the_data_nor_the_owner(node, command, monkeypatch):
+    def save_and_write(*args):
+        real(*args)
+        with Log().open(node, "log", version=2) as replica:
+            replica.write(b"c", WAIT)
+
+    command("export", "log", "file")
+    command("set", "log", "--owner", "7:8")
+    real = states.replace_file
+    monkeypatch.setattr(states, "replace_file", save_and_write)
+    monkeypatch.setattr("vsync.services.states.service.REPLACING", b"nothing delays writes")
+    command("import", "file", "--replace", code=1)
+    assert (text_of(node, "log"), access_of(command, "log")) == (b"abc", (7, 8, 0o660))
+
+
+def test_a_state_in_use_is_not_replaced_beside_a_node_of_the_last_release(node, command, monkeypatch):
+    command("export", "log", "file")
+    before = command("ls", "--json").json
+    monkeypatch.setattr("vsync.services.states.service.older_members", lambda *_: [1])
+    assert "upgrade" in command("import", "file", "--replace", code=1).err
+    assert command("ls", "--json").json == before
+
+
 def test_a_state_that_cannot_be_saved_is_not_replaced(node, command, monkeypatch):
     def disk_is_full(*_):
         raise OSError(28, "No space left on device")

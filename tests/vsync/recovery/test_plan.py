@@ -5,6 +5,7 @@ import pytest
 from vsync.errors import ConfigError
 from vsync.recovery.plan import INSTALL, INTACT, KEEP, UNDECIDED, Wishes, make_plan
 from vsync.recovery.sources import BACKUP, DISKS, MEMBER, Found, Source, StateCopy, stored_facts
+from vsync.services.states.catalog import Catalog
 
 
 def source(label, kind, generation, entries):
@@ -52,3 +53,21 @@ def test_a_daemon_of_the_last_release_ends_no_loss_beside_a_source_that_it_canno
     with pytest.raises(ConfigError, match="--as-is"):
         make_plan(found, Wishes())
     assert make_plan(found, Wishes(as_is=True)).has_work
+
+
+@pytest.mark.parametrize(
+    ("cluster", "wishes", "action"),
+    [
+        ("own/1", {}, INSTALL), ("own/2", {}, UNDECIDED), ("own/2", {"use": [DISKS]}, UNDECIDED),
+        ("own/2", {"use": ["file"]}, INSTALL), ("own/2", {"everything": True}, INSTALL),
+        ("other/2", {"everything": True}, UNDECIDED),
+    ],
+)  # fmt: skip
+def test_what_only_a_file_of_another_cluster_has_waits_for_a_choice(cluster, wishes, action):
+    key, file, catalog = stored_facts().key_for("counter", "c"), source("file", BACKUP, 1, 5), Catalog({})
+    file.cluster, file.facts = cluster, {key: stored_facts().counter_row(key, 1, None, 7)}
+    catalog.begin_view(2, "disks_lost")
+    losses = {"states": "why", "facts": "why"}
+    found = Found(Source(DISKS, DISKS, "own/1"), [file], losses, catalog=catalog, has_facts=True)
+    plan = make_plan(found, Wishes(**wishes))
+    assert plan.states["s"].action == plan.facts[key].action == action

@@ -57,7 +57,7 @@ def test_generations_are_not_ranked():
     assert best(source("a", 1, ring=5), source("b", 2, "h", ring=6))[0] == "ab"
 
 
-@fails_with(reverted(ranking._may_share_cluster, "return first in", "return True or first in"))
+@fails_with(reverted(ranking.may_share_cluster, "return first in", "return True or first in"))
 def test_clusters_are_not_ranked():
     assert best(source("a", 1, ring=5), source("b", 2, ring=6, cluster="c/2")) == ("ab", "ab")
 

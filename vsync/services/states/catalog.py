@@ -80,7 +80,7 @@ class Catalog:
         self._handlers: Sequence[Callable[..., Change]] = (
             self._write, self._verdict, self._claim, self._piece, self._seal, self._begin, self._resume,
             self._discard, self._delete, self._accept, self._marks, self._set_access, self._set_limits,
-            self._with_seen,
+            self._with_seen, self._replace,
         )  # fmt: skip
         self._parse()
 
@@ -282,6 +282,19 @@ class Catalog:
             self._clear(name, since)
         return Change({}, reset=[name])
 
+    def _replace(self, name: str, saved: tuple[Place, int], access: Any, upload: bytes, *fields: Any) -> Change:
+        """Like ``_begin``, unless the state has an entry that the sender has not saved.
+
+        The owner and the permissions change in the same step, so neither data is ever under those of the other.
+        """
+        former = self._uploading(name, upload)
+        if (former.generation, former.index) != saved:
+            raise unsaved_writes(name)
+        change = self._begin(name, upload, *fields)
+        if access is not None:
+            self.states[name].access = Access(*access)
+        return change
+
     def _uploading(self, name: str, upload: bytes, pieces: int | None = None) -> State:
         state = self.states.get(name)
         if state is None or not upload or state.upload != upload:
@@ -445,6 +458,11 @@ class Catalog:
             self.rows.pop(key, None)
         else:
             self.rows[key] = row
+
+
+def unsaved_writes(name: str) -> RequestFailed:
+    """Return the refusal to replace a state that has changed since it was saved."""
+    return RequestFailed("overtaken", f"{name!r} has changed since it was saved, so it stays; stop its writers")
 
 
 def _lost_upload() -> RequestFailed:

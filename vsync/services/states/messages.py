@@ -9,14 +9,20 @@ from typing import Any, NamedTuple
 
 import msgpack
 
-from vsync.helpers.shapes import COUNT, PAIR, fits
+from vsync.helpers.shapes import COUNT, PAIR, either, fits
 from vsync.services.states.limits import VALUES
 
 #: No installed service may have this tag.
 TAG = 0
 WRITE, VERDICT, CLAIM, PIECE, SEAL, BEGIN, RESUME, DISCARD, DELETE, ACCEPT, MARKS = range(11)
 #: A node of 0.7.0 would skip these kinds, and its catalog would differ. So no member of the view may be one.
-SET_ACCESS, SET_LIMITS, WITH_SEEN = 11, 12, 13
+SET_ACCESS, SET_LIMITS, WITH_SEEN, REPLACE = 11, 12, 13, 14
+
+#: Begins the id of an upload that will replace its state. Nodes delay writes meanwhile, or a busy state could never
+#: be saved completely. That is only a hint: REPLACE has the condition.
+REPLACING = b"replace:"
+#: The id of a claim without an upload, by which an operator chooses the owner for the member that stores a state.
+RESERVED = b"reserved:owner"
 
 Place = tuple[int, int, int]  #: the id of a ring, and a position in it
 NOWHERE: Place = (0, 0, 0)
@@ -30,6 +36,7 @@ def is_list_of_bytes(value: Any) -> bool:
     return type(value) in (tuple, list) and set(map(type, value)) <= {bytes}
 
 
+_BEGIN = (bytes, COUNT, COUNT, COUNT, PLACE, bool, bool, str)
 #: The fields are the arguments of the method of ``Catalog`` with that name.
 _FIELDS = {
     WRITE: (PLACE, bytes, COUNT, COUNT, COUNT, is_list_of_bytes),
@@ -37,7 +44,7 @@ _FIELDS = {
     CLAIM: (PLACE, COUNT, bytes, bytes, PAIR, ACCESS),
     PIECE: (bytes, COUNT, bytes),
     SEAL: (bytes, COUNT, COUNT),
-    BEGIN: (bytes, COUNT, COUNT, COUNT, PLACE, bool, bool, str),
+    BEGIN: _BEGIN,
     RESUME: (PLACE, PLACE),
     DISCARD: (bytes,),
     DELETE: (PLACE, PLACE, bool),
@@ -45,7 +52,8 @@ _FIELDS = {
     MARKS: ([(str, PLACE)], bool),
     SET_ACCESS: (PLACE, ACCESS),
     SET_LIMITS: (VALUES,),
-    WITH_SEEN: (REACHES, lambda kind: type(kind) is int and kind in (BEGIN, RESUME, ACCEPT), tuple),
+    WITH_SEEN: (REACHES, lambda kind: type(kind) is int and kind in (BEGIN, RESUME, ACCEPT, REPLACE), tuple),
+    REPLACE: ((PLACE, COUNT), either(None, ACCESS), *_BEGIN),
 }
 _HEAD = (PAIR, COUNT, range(len(_FIELDS)), str, tuple)
 
