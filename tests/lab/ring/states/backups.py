@@ -21,12 +21,13 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from tests.lab.patches import Altered
 from tests.lab.ring.simulator.host import SimNode
 from tests.lab.ring.simulator.machine import SetAside
 from tests.lab.ring.states.copy import Stored, stored_copies
 from tests.lab.ring.states.ledger import Known
 from tests.lab.ring.states.program import Call, Program
-from tests.lab.ring.states.terminal import Altered, Terminal
+from tests.lab.ring.states.terminal import Terminal
 from vsync.backup.file import STATES, open_backup
 from vsync.backup.making import write_backup
 from vsync.cli import recovery_report

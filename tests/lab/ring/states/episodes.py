@@ -2,14 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import ExitStack, contextmanager
 from functools import cached_property, partial
+from pathlib import Path
 from random import Random
+from tempfile import TemporaryDirectory
 
+from tests.lab.locks.swarm.budgets import shrunk
 from tests.lab.ring.disks.faults import Faults
+from tests.lab.ring.disks.files import SimFile, modelled
 from tests.lab.ring.simulator.host import SimNode
 from tests.lab.ring.simulator.machine import FULL, HUNG
 from tests.lab.ring.states.copy import RISKY, ListCopy
+from tests.lab.ring.states.hoard import BUDGETS, WAYS, Hoard
 from tests.lab.ring.states.plan import REPLICA
 from tests.lab.ring.states.program import Call, Program
 from tests.lab.ring.states.world import World
@@ -223,6 +229,78 @@ class Episodes(Faults):
         world.met["nodes have diverged"] += 1
         self._work()
 
+    @contextmanager
+    def _with_files(self) -> Iterator[dict[SimNode, SimFile]]:
+        with ExitStack() as stack:
+            folder = Path(stack.enter_context(TemporaryDirectory(prefix="vsync-sim-")))
+            hosts = [each for each in self.cluster.nodes.values() if each.has_state_dir]
+            yield {each: stack.enter_context(modelled(each, "states", folder / str(each.id))) for each in hosts}
+
+    def drop_pages(self) -> None:
+        """Syncs fail for a while, perhaps across a restart. A power cut follows, before or after more writes."""
+        world, rng = self.world, self._disk_rng
+        self.mend()
+        with self._with_files() as files:
+            self.probe(self.hosts[0])
+            self._busy()
+            some = [each for each in rng.choice([self._some(), self.majority(), self.hosts]) if each in files]
+            for host in some:
+                world.say(f"the syncs of node {host.id} fail")
+                files[host].fails_syncs = world.has_had_full_disks = True  # the refusals are the same
+            self._attempt(self.hosts[0], 0.1)
+            if restarts := rng.random() < 0.5:
+                self.kill(rng.choice([some, self.hosts]))
+                world.met["a failed sync is visible"] += any(each.cached for each in files.values())
+            for host in some if rng.random() < 0.7 else ():
+                files[host].fails_syncs = False
+            self.start(self.hosts)
+            world.wait(0.5 * restarts)
+            if any(each.fails_syncs for each in files.values()):
+                self._attempt(self.hosts[0], 0.3)
+            else:
+                self.probe(self.hosts[0])
+            self.kill(self.hosts)
+            for file in files.values():
+                file.cut_power()
+        self._restart_all(rng.choice([self.hosts, self.majority(some)]))
+
+    def hoard(self, cause: str = "", way: str = "", keys: int = 0) -> None:
+        """A state, or other files, use up a quota or a small disk. A program then empties it."""
+        world, rng = self.world, self._disk_rng
+        self.mend()
+        if world.plan.diskless or self.guarantee.gaps or self.guarantee.has_few_voters:
+            return
+        world.insist("the end of all calls", lambda: not world.calls, self.help_out)
+        world.insist("the readiness of all nodes", self._are_ready, self.help_out)
+        if self.guarantee.cause:  # otherwise a new name may count as lost
+            self._repeat(lambda: world.command(self.hosts[0], "accept_loss"), is_calm=True)
+        hoard, world.has_had_full_disks = Hoard(world, self.hosts[0], rng.random() < 0.6), True
+        cause, way = cause or rng.choice(["quota", "other files", "small disk"]), way or rng.choice(WAYS)
+        world.say(f"the cause is: {cause}, and the remedy: {way}")
+        with shrunk(BUDGETS), self._with_files() as files:
+            for host, file in files.items():
+                file.on_room = lambda room, node=host.id: world.say(f"node {node} has {room >> 20} MiB of room")
+            world.wait(0.01)
+            for file in files.values() if cause != "other files" else ():
+                file.is_quota = cause == "quota"
+                file.leave_free(rng.choice([16, 24, 32]) + 96 * (not file.is_quota) << 20)
+            hoard.fill(keys or rng.choice([1, 3, 12]) if cause == "other files" else 100)
+            if cause == "other files":
+                world.wait(0.3)  # the reserves return to their usual size
+                for file in files.values():
+                    file.leave_free(0)
+            if rng.random() < 0.3:
+                self.kill(self._some())
+                self.start(self.hosts)
+                hoard.restart()
+            hoard.empty(way)
+            if cause != "other files":
+                hoard.add_again()
+            world.met[f"emptied: {cause}"] += 1
+        for host in self.hosts:
+            host.disk_measured(PLENTY)
+        hoard.close()
+
     def rescue(self) -> None:
         """Most disks are lost some time after a backup. The operator follows the manual, but may be too early."""
         world, rng, backups = self.world, self._disk_rng, self.world.backups
@@ -291,10 +369,10 @@ class Episodes(Faults):
         """Wait for a call."""
         self.world.insist(call.name, lambda: call.outcome)
 
-    def _repeat(self, command: Callable[[], Call]) -> None:
+    def _repeat(self, command: Callable[[], Call], is_calm: bool = False) -> None:
         """A power cut may interrupt the first attempt. The command must then succeed if it is repeated."""
         calls = [command()]
-        if self._disk_rng.random() < 0.3:
+        if not is_calm and self._disk_rng.random() < 0.3:
             self.world.wait(self._disk_rng.uniform(0, 0.3))
             self.world.until_step()
             self.kill(self._some())

@@ -92,6 +92,13 @@ class Program:
         self.session = self.world.connect(self) if self.node.up else None
         return self.session
 
+    async def open(self, timeout: float | None) -> bool:
+        """Open its replica, unless it has. Return ``False`` after the timeout."""
+        if self._opened is None:
+            self._opened = Reply()
+            self.runtime.spawn(self._live(self._opened))
+        return await self.runtime.wait(self._opened.done, timeout, self._opened)
+
     async def _live(self, opened: Reply) -> None:
         options = Options.of(self.ledger.name, self.copy.machine, None, True, 0, None)
         while self.driver is None:
@@ -137,10 +144,7 @@ class Program:
 
     async def call(self, verb: str, timeout: float | None, kind: str = PLAIN) -> str:
         """Read, write or resume, and return the outcome."""
-        if self._opened is None:
-            self._opened = Reply()
-            self.runtime.spawn(self._live(self._opened))
-        if not await self.runtime.wait(self._opened.done, timeout, self._opened) or self.driver is None:
+        if not await self.open(timeout) or self.driver is None:
             return "NotConnected"
         ledger, number = self.ledger, self.world.new_number() if verb == "write" else 0
         before, data = ledger.known(), self.copy.encode(number, kind) if number else None

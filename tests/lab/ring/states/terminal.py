@@ -9,12 +9,12 @@ import os
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Callable
 from functools import cache, partial
 from types import ModuleType
 from typing import TYPE_CHECKING, Any
 
+from tests.lab.patches import Altered, Patches, patched
 from vsync.backup import making
 from vsync.client import send_buffer
 from vsync.client.client import Client
@@ -30,19 +30,11 @@ if TYPE_CHECKING:
 SPEED = 10  #: of a command's clock, because the simulated timers are shorter than the real ones
 LEAST_SLEEP_S = 0.05  #: on that clock
 
-Patches = Mapping[tuple[ModuleType, str], object]
 _COMMANDS = ("vsync.backup.", "vsync.recovery.", "vsync.replicas.admin", "vsync.helpers.timeouts")
 
 
 class _Killed(BaseException):
     """Unwinds the thread of a command whose process has exited."""
-
-
-class Altered:
-    """A module with some other functions."""
-
-    def __init__(self, module: ModuleType, **functions: Any) -> None:
-        vars(self).update(vars(module), **functions)
 
 
 class Terminal:
@@ -80,7 +72,7 @@ class Terminal:
         return self._end.result
 
     def _give_turn(self) -> tuple[Any, ...] | None:
-        with _patched(self._patches):
+        with patched(self._patches):
             self._its_turn.release()
             self._our_turn.acquire()
         return self._wait
@@ -126,15 +118,3 @@ class Terminal:
 def _with_clocks() -> list[ModuleType]:
     modules = [module for name, module in sys.modules.items() if name.startswith(_COMMANDS)]
     return [module for module in modules if vars(module).get("time") is time]
-
-
-@contextmanager
-def _patched(patches: Patches) -> Iterator[None]:
-    before = {place: getattr(*place) for place in patches}
-    try:
-        for place, value in patches.items():
-            setattr(*place, value)
-        yield
-    finally:
-        for place, value in before.items():
-            setattr(*place, value)
