@@ -15,6 +15,7 @@ from tests.lab.ring.states.world import World
 from tests.mutation import fails_with, named, reverted
 from vsync.core.core import Core
 from vsync.replicas import origin
+from vsync.runtime.storage.reserve import Reserve
 from vsync.services.states import limits, service
 from vsync.services.states.catalog import LIMITS, Catalog
 from vsync.services.states.log import Log, OwnCopy, start_of
@@ -608,3 +609,10 @@ def test_one_decaying_disk_loses_nothing_and_its_files_are_given_up(begin):
     a.corrupt_file("states")
     operator.decay()
     assert operator.world.met["file given up"]
+
+
+@fails_with(reverted(Reserve._needed, "+ LEAST_BYTES", "+ STEP"))
+def test_a_small_state_can_be_cleared_when_other_files_have_taken_the_quota(begin):
+    operator, *_ = begin()
+    operator.hoard("other files", "clear", keys=1)
+    assert operator.world.met["emptied: other files"]

@@ -20,6 +20,7 @@ from vsync.helpers.logs import get_logger
 
 FILE = "states.reserve"
 STEP = 1 << 20  #: The file has a multiple of this size.
+LEAST_BYTES = 4 << 20  #: Removals are refused unless more than ``LAST_BYTES`` remain after the release.
 MOST_BYTES = 32 << 20
 
 _UNLIMITED = 1 << 60
@@ -71,7 +72,7 @@ class Reserve:
 
     def _needed(self, write: int) -> int:
         """A write takes its size twice: in SQLite's log, and in the database."""
-        return min((self._database.stat().st_size // 2 + 2 * write) // STEP * STEP + STEP, MOST_BYTES)
+        return min((self._database.stat().st_size // 2 + 2 * write) // STEP * STEP + LEAST_BYTES, MOST_BYTES)
 
     def reported_bytes(self) -> int:
         """Return the free space according to the file system, which knows nothing of a quota."""

@@ -60,12 +60,12 @@ def test_it_is_real_space_that_follows_the_store_and_exists_only_beside_blocks(t
     space.free_bytes(has_blocks=False)
     assert held(tmp_path) is None
     space.free_bytes(has_blocks=True)
-    assert (held(tmp_path), (tmp_path / FILE).stat().st_blocks * 512 >= STEP) == (1, True)
+    assert (held(tmp_path), (tmp_path / FILE).stat().st_blocks * 512 >= STEP) == (4, True)
     space.prepare(STEP)
     space.free_bytes(has_blocks=True)
-    assert held(tmp_path) == 3
+    assert held(tmp_path) == 6
     space.free_bytes(has_blocks=True)
-    assert held(tmp_path) == 1
+    assert held(tmp_path) == 4
     space.free_bytes(has_blocks=False)
     assert held(tmp_path) is None
 
@@ -84,9 +84,9 @@ def test_the_quota_is_the_free_space_until_the_reserve_fits_twice(tmp_path, quot
 def test_a_reserve_that_cannot_grow_is_released(tmp_path, quota):
     space = beside(tmp_path, 4 * STEP)
     space.free_bytes(True)
-    quota.size = 4 * STEP
+    quota.size = 7 * STEP
     space.prepare(STEP)
-    assert (space.free_bytes(True), held(tmp_path)) == (4 * STEP, None)
+    assert (space.free_bytes(True), held(tmp_path)) == (7 * STEP, None)
 
 
 def test_a_file_system_that_cannot_allocate_still_takes_data(tmp_path, quota, monkeypatch):
@@ -167,7 +167,7 @@ def test_a_node_whose_quota_is_full_counts_restarts_and_can_be_emptied(tmp_path,
             assert len(cache.keys(timeout=WAIT)) >= 12
             until(lambda: succeeds(cache.clear), "the removal", WAIT)
             until(lambda: succeeds(cache.set, "more", bytes(20_000)), "room for data", WAIT)
-            until(lambda: held(folder / "state") == 1, "a small reserve", WAIT)
+            until(lambda: held(folder / "state") == 4, "a small reserve", WAIT)
 
 
 @pytest.mark.long
