@@ -127,6 +127,35 @@ def test_removed_nodes_that_return_much_later_do_not_outrank_the_survivor(monkey
     assert desk.lock(3, h=2)["code"] == "again"
 
 
+@fails_with(reverted(commit.next_ring_seq, ", *e.peers.newest.nodes", ""))
+def test_removed_nodes_do_not_outrank_a_survivor_whose_addition_the_first_has_missed(monkeypatch) -> None:
+    """Node 1 forms their ring, and its own list has no other nodes."""
+    monkeypatch.setattr("tests.lab.ring.quorum_rules.QuorumRules._link", lambda self, primary: None)
+    desk = Desk(4, "majority")
+    assert "code" not in desk.call(1, "nodes", "remove", node=4)
+    desk.sim.advance(3)
+    desk.crash(1)
+    desk.call(2, "nodes", "add", node=4, name="n4", addresses=["127.0.0.1:7004"], votes=0)
+    desk.sim.advance(8)
+    desk.call(2, "nodes", "set", node=4, votes=1)
+    desk.sim.advance(3)
+    assert desk.acting() == {(2, 3, 4)}
+    desk.crash(2, 3)
+    desk.call(4, "node", "bootstrap", override=True)
+    desk.sim.advance(3)
+    assert "fence" in desk.lock(4)
+    for node in (1, 2, 3):
+        assert "code" not in desk.call(4, "nodes", "remove", node=node)
+    clock = desk.sim[4].view.id.seq + RING_MARGIN
+    desk.sim.core_factory = lambda *known: Core(*known[:-1], clock)
+    desk.sim.partition({1, 2, 3}, {4})
+    desk.start(1, 2, 3)
+    desk.sim.heal()
+    desk.sim.advance(5)
+    assert desk.acting() == {(4,)}
+    assert desk.lock(4, h=2)["code"] == "again"
+
+
 @pytest.mark.parametrize(("older", "answer"), [((), None), ((5,), "again")])
 def test_an_override_keeps_the_table_at_all_members_if_one_of_them_keeps_it(older, answer) -> None:
     desk = Desk(5, "majority", core_factory=lambda c, *more: (KeepsItsTable if c.node in older else Core)(c, *more))

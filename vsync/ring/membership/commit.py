@@ -37,10 +37,11 @@ def next_ring_seq(e: EngineState, members: tuple[Member, ...]) -> int:
 
     Disks that were restored from a copy have forgotten their last rings, and no node can tell. So the number also
     passes the clock, but only if every listed node is a member. Ring numbers rank views too, and an absent node may
-    have overridden the quorum: its view must stay the newer one, however late the others return.
+    have overridden the quorum: its view must stay the newer one, however late the others return. It may be in a
+    newer list than the stored one, which a member has sent during the view change.
     """
     seq = max(e.ring_seq, e.highest_ring_seq)
-    is_complete = set(e.node_list.nodes) <= {member.node for member in members}
+    is_complete = {*e.node_list.nodes, *e.peers.newest.nodes} <= {member.node for member in members}
     is_clock_sane = e.start_seq <= admission.HIGHEST_LEAP  # otherwise it would use up all numbers
     if is_complete and is_clock_sane:
         seq = max(seq, e.start_seq)
