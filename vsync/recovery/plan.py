@@ -217,7 +217,9 @@ class _Planner:
         else:
             return Choice(INTACT, holders)
         best = best_of_fact(key, sources, not is_named)
-        if best and FACTS not in self._found.losses and key in self._disks.facts:
+        # Even an empty cluster has the default lockspace, so that row shows no use.
+        is_used = key in self._disks.facts and key != stored_facts().key_for("lockspace", "default")
+        if best and FACTS not in self._found.losses and is_used:
             if (value := _count(key, self._disks.facts[key])) is None:
                 best = [self._disks, *best]
             else:
