@@ -477,7 +477,7 @@ def test_a_counter_that_passes_the_new_value_after_the_saving_is_not_lowered(clu
 
 
 @pytest.mark.long
-@fails_with(reverted(catalog.Catalog._replace, "!= saved:", "is None:"))
+@fails_with(reverted(catalog.Catalog._replace, " or last_batch > saved[1]", ""))
 def test_a_state_with_a_write_after_the_saving_keeps_its_data_and_its_owner(cluster, monkeypatch):
     cluster.fill()
     cluster.run("states", "set", "prices", "--owner", "12:34")

@@ -283,12 +283,13 @@ class Catalog:
         return Change({}, reset=[name])
 
     def _replace(self, name: str, saved: tuple[Place, int], access: Any, upload: bytes, *fields: Any) -> Change:
-        """Like ``_begin``, unless the state has an entry that the sender has not saved.
+        """Like ``_begin``, unless the state has a write that the sender has not saved. A verdict may still follow.
 
         The owner and the permissions change in the same step, so neither data is ever under those of the other.
         """
         former = self._uploading(name, upload)
-        if (former.generation, former.index) != saved:
+        _, last_batch = next(reversed(former.writers.values()), (0, 0))
+        if former.generation != saved[0] or last_batch > saved[1]:
             raise unsaved_writes(name)
         change = self._begin(name, upload, *fields)
         if access is not None:
