@@ -164,6 +164,7 @@ class _Attempt:
         self._files, self._options, self._terminal = files, options, Terminal(program)
         self._before = backups._known()
         self._sources = {path: backups.files.get(path) or backups._copied.get(path, ({}, {}))[1] for path in files}
+        self._members: dict[str, Mapping[str, Stored]] = {}
         self._report: Mapping[str, Any] = {}
         self._lineage, self._is_confirmed = 0, False
 
@@ -197,7 +198,7 @@ class _Attempt:
         pids = {row["source"].partition(":")[2] for row in report["sources"] if row["kind"] == "member"}
         for each in self._world.programs:
             if str(each.number) in pids:
-                self._sources[str(each)] = {each.ledger.name: Stored(each.generation, each.copy.numbers[:])}
+                self._members[str(each)] = {each.ledger.name: Stored(each.generation, each.copy.numbers[:])}
 
     def _confirm(self, *_: object, **__: object) -> None:
         """Programs start and write while the operator reads."""
@@ -220,6 +221,14 @@ class _Attempt:
             return {}
         return stored_copies(host.copies[STATES].rows, host.blocks.get, self._world.ledgers)
 
+    def _copies_of_members(self, name: str, chosen: str) -> dict[str, Stored]:
+        """A member reports only its number of entries, so unconfirmed ones can beat it (``docs/disasters.md``)."""
+        copies = {label: states[name] for label, states in self._members.items() if name in states}
+        rival = self._sources.get(chosen, {}).get(name)
+        if rival is None or len(self._world.ledgers[name].confirmed(*rival)) == len(rival.numbers):
+            return copies
+        return {label: copy for label, copy in copies.items() if _are_prefixes([copy, rival])}
+
     def _check(self) -> None:
         world, installed = self._world, self._on_disks()
         for row in self._report["states"]:
@@ -228,6 +237,7 @@ class _Attempt:
                 continue
             sources = self._files if self._is_named(name) else self._sources
             copies = {each: self._sources[each][name] for each in sources if name in self._sources[each]}
+            copies |= {} if self._is_named(name) else self._copies_of_members(name, row["source"])
             may_be_undecided = self._backups.unconfirmed & {*copies} or not _are_prefixes(copies.values())
             if self._was_undecided or ("--use" in self._options and may_be_undecided):
                 continue

@@ -243,7 +243,7 @@ class Episodes(Faults):
         with self._with_files() as files:
             self.probe(self.hosts[0])
             self._busy()
-            some = [each for each in rng.choice([self._some(), self.majority(), self.hosts]) if each in files]
+            some = [each for each in rng.choice([self._some(), self.hosts, self.hosts]) if each in files]
             for host in some:
                 world.say(f"the syncs of node {host.id} fail")
                 files[host].fails_syncs = world.has_had_full_disks = True  # the refusals are the same
@@ -268,8 +268,6 @@ class Episodes(Faults):
         """A state, or other files, use up a quota or a small disk. A program then empties it."""
         world, rng = self.world, self._disk_rng
         self.mend()
-        if world.plan.diskless or self.guarantee.gaps or self.guarantee.has_few_voters:
-            return
         world.insist("the end of all calls", lambda: not world.calls, self.help_out)
         world.insist("the readiness of all nodes", self._are_ready, self.help_out)
         if self.guarantee.cause:  # otherwise a new name may count as lost
@@ -305,8 +303,6 @@ class Episodes(Faults):
         """Most disks are lost some time after a backup. The operator follows the manual, but may be too early."""
         world, rng, backups = self.world, self._disk_rng, self.world.backups
         self.mend()
-        if self.cluster.options.quorum.policy != "majority" or world.plan.diskless or self.has_changed_nodes:
-            return
         self.finish(backups.back_up(self.hosts[0]))
         rest = self.others(gone := self.majority())
         self._busy()
@@ -314,11 +310,11 @@ class Episodes(Faults):
             self.spoil(rest, HUNG)
         elif how and rest:
             self.isolate(rest, is_ahead=how == "ahead")
-            if rng.random() < 0.5:
+        for _ in range(rng.randint(1, 2)):
+            self._attempt(gone[0], 3)
+            if rest and rng.random() < 0.25:
                 self.finish(backups.back_up(rest[0], rng.random() < 0.3))
-        for _ in range(rng.randint(1, 3)):
-            self._attempt(gone[0], 1)
-            if rng.random() < 0.6:
+            if rng.random() < 0.8:
                 self.finish(backups.back_up(gone[0], rng.random() < 0.5))
         self.kill(rng.choice([gone, self.hosts]))
         for host in gone:
@@ -333,8 +329,11 @@ class Episodes(Faults):
         if rng.random() < 0.4:
             self.finish(backups.back_up(self.hosts[0], replaces=True))
         options = rng.choice([(), (), ("--use", "disks")])
-        self._repeat(lambda: backups.recover(self.hosts[0], [*backups.files, *backups.set_aside()], *options))
-        self.finish(backups.back_up(self.hosts[0], rng.random() < 0.7))
+        files = (
+            [] if rng.random() < 0.25 else [*backups.files, *backups.set_aside()]
+        )  # the operator may forget them
+        self._repeat(lambda: backups.recover(self.hosts[0], files, *options))
+        self.finish(backups.back_up(self.hosts[0], rng.random() < 0.9))
         self._work()
 
     def isolate(self, some: list[SimNode], is_ahead: bool) -> None:

@@ -4,12 +4,19 @@ from __future__ import annotations
 
 from tests.lab.mutant import FIRST, Mutant, episodes
 from tests.lab.ring.states.plan import Plan
+from vsync.backup import replacing
+from vsync.backup.node_copy import NodeCopy
 from vsync.core.core import Core
+from vsync.recovery import ranking
 from vsync.replicas.applier import Applier
 from vsync.replicas.own_calls import Outbox
+from vsync.runtime.storage import reserve
+from vsync.runtime.storage.store_file import StoreFile
+from vsync.services import snapshots
 from vsync.services.states import log
 from vsync.services.states.catalog import Catalog
 from vsync.services.states.log import Log, OwnCopy
+from vsync.services.states.quotas import Quotas
 from vsync.services.states.reads import Reads
 from vsync.store import copies, lineage
 from vsync.store.store import Store
@@ -67,4 +74,28 @@ MUTANTS = (
         (Catalog._seal, "up_to=previous.base", "up_to=base")),
     Mutant("states: a success is confirmed without a verdict", "STATE-RESULT",
         (Applier.is_settled, FIRST, "return index <= self.index"), needs=episodes("dispute")),
+    Mutant("states: a write follows a failed sync without a merge of the log", "STATE-STALE",
+        (StoreFile._after_failure, "self._log_may_have_gap |=", "_ ="), needs=episodes("drop_pages")),
+    Mutant("states: a start trusts the log of the previous process", "STATE-STALE",
+        (StoreFile.__init__, "self._log_may_have_gap = True", "self._log_may_have_gap = False"),
+        needs=episodes("drop_pages")),
+    Mutant("states: the reserve is never released", "STATE-FULL",
+        (reserve.release_after, "(directory / FILE).unlink()", "pass"), needs=episodes("hoard")),
+    Mutant("states: a disk that is short of room refuses removals", "STATE-FULL",
+        (Quotas.check_disks, FIRST, "makes_room = False"), needs=episodes("hoard")),
+    Mutant("states: no checkpoint follows a large removal", "STATE-FULL",
+        (Quotas.save_hint, FIRST, "shrinks = False"), needs=episodes("hoard")),
+    Mutant("states: a backup without a quorum claims to be confirmed", "STATE-BACKUP",
+        (NodeCopy._snapshot, 'self.own_copy = reply["obstacle"]', "pass"), needs=episodes("rescue")),
+    Mutant("states: a backup has writes before they are confirmed", "STATE-ORDER",
+        (snapshots._Read.advance, FIRST, "return _take(self._host, self._states, self._store)"),
+        needs=episodes("rescue")),
+    Mutant("states: a backup during a loss claims to be confirmed", "STATE-BACKUP",
+        (NodeCopy._loss, FIRST, "return ''"), needs=episodes("rescue")),
+    Mutant("states: a backup replaces one from before a loss", "STATE-KEPT",
+        (replacing._why_precious, "node.last_loss > earlier.ring", "False"), needs=episodes("rescue")),
+    Mutant("states: a recovery prefers the disks", "STATE-CHOICE",
+        (ranking._covers, FIRST, "return source.kind == 'disks'"), needs=episodes("rescue")),
+    Mutant("states: a recovery counts the unconfirmed entries of a disk", "STATE-CHOICE",
+        (ranking._has_batches, FIRST, "return"), needs=episodes("rescue")),
 )  # fmt: skip

@@ -16,7 +16,7 @@ EPISODES = {
     "blank": 0.15, "crowd": 0.2, "overtake": 0.1, "dispute": 0.3,
 }  # fmt: skip
 #: Further episodes, which follow the others. A generator of their own chooses them and their faults.
-DISK_EPISODES = {"decay": 0.25, "diverge": 0.15, "rescue": 0.15, "revert": 0.08, "drop_pages": 0.12, "hoard": 0.12}
+DISK_EPISODES = {"decay": 0.25, "diverge": 0.15, "rescue": 0.15, "revert": 0.05, "drop_pages": 0.12, "hoard": 0.12}
 #: What happens besides plain reads and writes, with the share of the seeds that have it.
 TRAITS = {
     "invalid": 0.5, "risky": 0.2, "kill": 0.6, "close": 0.4, "disconnect": 0.6, "stall": 0.4, "delete": 0.2,
@@ -87,7 +87,9 @@ def draw(seed: int) -> Plan:
     traits += ("shrinks",) * (rng.random() < 0.4)  # programs declare some writes as removals, although none is one
     disks = Random(f"states/plan/disks/{seed}")
     episodes = *faults.episodes, *(name for name, share in DISK_EPISODES.items() if disks.random() < share)
-    if {"rescue", "revert"} & {*episodes} or disks.random() < 0.15:
+    if faults.options.quorum.policy != "majority" or faults.diskless or "configure" in episodes:
+        episodes = tuple(each for each in episodes if each not in ("rescue", "hoard"))
+    if {"rescue", "revert"} & {*episodes} or disks.random() < 0.1:
         # Each member applies the log of a backup by itself, so ``apply`` must be deterministic.
         traits = (*(each for each in traits if each != "risky"), "backups")
     if "hoard" in episodes:  # only blocks take space, and no limit of states may come first

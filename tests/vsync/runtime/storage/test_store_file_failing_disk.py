@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.mutation import fails_with, reverted
 from tests.waiting import until
 from vsync.errors import StateDirectoryError
 from vsync.runtime.storage import store_file, verifier
@@ -113,6 +114,7 @@ class Syncs:
         return disk
 
 
+@fails_with(reverted(StoreFile._carry_out, "database.merge_log(db)", "pass"))
 @pytest.mark.parametrize("restarts", [False, True], ids=["repeated", "restarted"])
 def test_the_writes_after_a_failed_sync_survive_a_power_cut(folder, monkeypatch, restarts):
     syncs = Syncs(folder, monkeypatch)
