@@ -58,6 +58,12 @@ def keep_diverged(copy: Path, database: Path) -> Path:
     return target
 
 
+def diverged_files(database: Path) -> list[Path]:
+    """Return the copies of this database that ``keep_diverged`` has made. Raises ``OSError``."""
+    prefix = f"{database.name}.{DIVERGED}"
+    return [file.path for file in set_aside_files(database.parent) if file.path.name.startswith(prefix)]
+
+
 def delete_database(database: Path) -> None:
     """Delete a database and its log. Raises ``OSError``."""
     log_of(database).unlink(missing_ok=True)

@@ -40,7 +40,8 @@ from vsync.helpers.text import size_text
 from vsync.runtime.storage import database
 from vsync.runtime.storage.database import FAILURES, FORMAT, HEAD, Head, Unusable, checksum
 from vsync.runtime.storage.reserve import Reserve, release_after
-from vsync.runtime.storage.set_aside import delete_database, keep_diverged, log_of, set_aside
+from vsync.runtime.storage.salvage import salvage
+from vsync.runtime.storage.set_aside import delete_database, diverged_files, keep_diverged, log_of, set_aside
 from vsync.runtime.storage.verifier import Verifier
 from vsync.store.blocks import KEY_BYTES, LAST_BYTES, PLENTY, RESERVE_BYTES, ReadBlock, size_of
 from vsync.store.copies import Copy, Stamp
@@ -399,9 +400,21 @@ class StoreFile:
 
     def _keep(self, db: sqlite3.Connection) -> None:
         """Copy the file for an operator. It stays in use meanwhile, so that a crash leaves the node its copy."""
+        if any(map(self._is_copy, diverged_files(self._file))):  # from before a restart
+            sync_directory(self._file.parent)
+            return
         lost = self._copy(db)
         path = keep_diverged(self._path(".db.new"), self._file)
         _log.error("copy_diverged", path=str(path), lost_blocks=len(lost))
+
+    def _is_copy(self, path: Path) -> bool:
+        """True if this file is intact, and has all data of the present one."""
+        head = Head.decode(self._head)
+        with contextlib.suppress(StateDirectoryError), contextlib.closing(salvage(path)) as found:
+            saved = found.saved
+            is_same = head is not None and saved.stamp == head.stamp and saved.rows.items() <= self._rows.items()
+            return is_same and not saved.gaps
+        return False
 
     # -- writes, and the room for them
 
