@@ -25,7 +25,8 @@ from dlm.protocol.fact_rows import (
     SpaceRow,
 )
 from dlm.table.copies.stored_facts import STORE
-from dlm.table.facts import DOUBT
+from dlm.table.facts import DOUBT, LOSS_RECORDS
+from dlm.table.facts.lineage import lineage_of
 from dlm.table.grants.pins import Purpose
 from dlm.table.lockspace_options import Options
 from dlm.table.messages import key_of, split_key
@@ -36,7 +37,7 @@ from vsync.errors import RequestFailed, VsyncError
 from vsync.helpers.shapes import unpacked
 from vsync.monitoring.extension import FactItem, FactKind, FactRefusal
 
-__all__ = ["STORE", "counter_row", "describe", "doubt", "end_doubt", "install", "key_for", "with_owner"]
+__all__ = ["STORE", "counter_row", "describe", "doubt", "end_doubt", "install", "key_for", "lineage", "with_owner"]
 
 PAUSE_S = 0.02  #: before a request is repeated. It is short, because a name in use is free only for moments.
 REPLY_S = 10.0  #: the shortest wait for a reply, since without one the result is unknown
@@ -61,8 +62,8 @@ _REASONS = {
 
 
 def describe(rows: Mapping[bytes, bytes]) -> Iterator[FactItem]:
-    """Yield an item for each row but that of the doubt."""
-    for key in sorted(rows.keys() - {DOUBT}):
+    """Yield an item for each row but those that record a loss."""
+    for key in sorted(rows.keys() - LOSS_RECORDS):
         try:
             row = fact_rows.read(key, rows[key])
         except ValueError as error:
@@ -139,6 +140,11 @@ def doubt(rows: Mapping[bytes, bytes]) -> str:
         return doubt_text("of a loss whose record is corrupt")
 
 
+def lineage(rows: Mapping[bytes, bytes]) -> int:
+    """Return the number of the ring in which these rows have had their last loss, or 0."""
+    return lineage_of(rows).ring
+
+
 # -- requests
 
 
@@ -152,7 +158,7 @@ def install(
     """Install the lockspaces, and then the pins. A pin stays out of a lockspace that may have the wrong owner."""
     refused: dict[bytes, FactRefusal] = {}
     valid = []
-    for key in sorted(rows.keys() - {DOUBT}):
+    for key in sorted(rows.keys() - LOSS_RECORDS):
         try:
             row = fact_rows.read(key, rows[key])
             valid.append((key, None if row is None else fact_rows.packed(row)))

@@ -17,6 +17,7 @@ from dlm.table.copies.table_copy import Replica
 from dlm.table.effects import Counted
 from dlm.table.facts import Facts
 from dlm.table.facts.counters import NEEDS_LOCK
+from dlm.table.facts.lineage import has_diverged, lineage_of
 from dlm.table.grants.pins import Purpose, count_pins, other_owner
 from dlm.table.messages import Kind, split_key
 from dlm.types.names import name_text
@@ -152,8 +153,12 @@ class Storing:
     def _write(self, facts: Facts) -> None:
         """Each view needs a write, even without a change: votes can change only after that."""
         store, table = self._store, self._replica.table
-        if facts.doubt:
+        if facts.doubt:  # beside a node of 0.7.0 it has begun no lineage
             store.last_loss = table.ring.seq
+        if store.rows is not facts.rows:
+            store.last_loss = max(store.last_loss, lineage_of(facts.rows).ring)
+            if has_diverged(store.rows, table):
+                store.keep()
         is_current = facts.unwritten == {} and store.stamp is not None and store.stamp.view == table.ring
         if not is_current and not store.is_writing:
             changed, facts.unwritten = facts.unwritten, {}

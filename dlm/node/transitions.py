@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from itertools import chain
 
 from dlm.node.facts import ACCEPT, doubt_text
 from dlm.node.node import LockNode
@@ -31,6 +30,7 @@ from dlm.table.copies.surviving_state import (
     summaries_of,
 )
 from dlm.table.copies.table_copy import State
+from dlm.table.facts.lineage import overtakes, record_loss
 from dlm.table.messages import Message, keys_of
 from dlm.table.table import Table
 from dlm.types.status import TableOrigin
@@ -96,9 +96,20 @@ class Transitions:
         replica = self._node.replica
         if self._node.recorders.open and goodbyes_in(view, decision.continuing, replica.table.ring, 0):
             self._node.recorders.over("a node has returned with its saved goodbye")  # a recording has no row for it
+        if self._node.recorders.open and overtakes(replica.table, view):
+            self._node.recorders.over("a node has returned with recovered facts")  # nor for that
         self._node.recorders.view(view, decision.continuing, prefix, rest)
         done = replica.continue_in(view, decision, prefix, rest)
+        replica.backlog.then(partial(self._record_loss, view, decision))
         replica.backlog.start(self._resume(done))
+
+    def _record_loss(self, view: View, decision: ViewDecision) -> None:
+        """Every member that brings the table does this before it replies to a client, or sends the table."""
+        if doubt := record_loss(self._node.replica.table, view, decision.facts.doubt):
+            self._log_doubt(doubt)
+
+    def _log_doubt(self, doubt: str) -> None:
+        self._node.host.event("dlm.facts_outdated", what=doubt_text(doubt), remedy=ACCEPT)
 
     def _resume(self, done: Recovered) -> Iterator[int]:
         node = self._node
@@ -127,10 +138,14 @@ class Transitions:
         replica.state = State.JOINING
         replica.join(view, full=decision.is_complete(replica.me))
         if builds:
-            replica.backlog.start(load_names(table, rows, decision.facts.doubt))
+            replica.backlog.start(load_names(table, rows))
         elif replica.me in decision.restored:
             assert saved is not None, "this node has announced it, and has not been in a primary view since"
-            replica.backlog.start(chain(replica.restore(view, saved), load_names(table, {}, decision.facts.doubt)))
+            replica.backlog.start(replica.restore(view, saved))
+        if replica.complete:
+            replica.backlog.then(partial(self._record_loss, view, decision))
+        elif decision.facts.doubt:
+            self._log_doubt(decision.facts.doubt)
 
     def _report_origin(self, view: View, decision: ViewDecision) -> None:
         node = self._node
@@ -139,8 +154,6 @@ class Transitions:
             node.host.event("dlm.table_restored", what=f"the lock table {origin['text']}")
         elif not decision.full and origin["code"] != "new" and (node.replica.keep.setting or decision.facts.waits):
             node.host.event("dlm.table_lost", code=origin["code"], what=f"the lock table {origin['text']}")
-        if decision.facts.doubt:
-            node.host.event("dlm.facts_outdated", what=doubt_text(decision.facts.doubt), remedy=ACCEPT)
 
     def _end_membership(self, reason: str, view: View | None, table: Table, cause: str = "") -> None:
         """All held locks are lost. Waiting requests will be sent again.

@@ -38,7 +38,9 @@ class DiskStage(KeepStage):
         client = Raw(self, node)
         if "space" in args:
             client.call("space_open", space=args["space"])
+        until = self.cluster.now + 100 * LEASE_S
         while "retry" in (reply := client.call("count", name=COUNTER, amount=amount, **args)):
+            assert self.cluster.now < until, reply
             self.cluster.advance(LEASE_S / 4)
         return int(reply["value"] or 0) if type(reply) is dict else reply
 

@@ -82,7 +82,7 @@ def facts_in(rows: Mapping[bytes, bytes]) -> dict[str, Any]:
     """Build a table from the rows, as a node does after a crash of all nodes."""
     table = Table(1)
     load_spaces(table, rows, Configured(ClusterConfig("released", 1, (Peer(1, "a", ("127.0.0.1:1",)),))))
-    list(load_names(table, rows, ""))
+    list(load_names(table, rows))
     pinned = {key: entry.resource for key, entry in table.names.items()}
     return {
         "spaces": {name: space.row() for name, space in table.spaces.by_name.items() if name.encode() in rows},

@@ -9,7 +9,8 @@ import pytest
 import vsync
 from dlm.table.copies.recording import Replay, read
 from dlm.table.copies.saved_table import SavedTable
-from dlm.table.copies.stored_facts import DOUBT, STORE
+from dlm.table.copies.stored_facts import STORE
+from dlm.table.facts import DOUBT
 from dlm.table.messages import key_of
 from dlm.table.table import Table
 from tests.released import samples_of_0_7_0 as samples

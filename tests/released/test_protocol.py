@@ -51,6 +51,7 @@ OTHERS = {
     "dlm.table.copies.saved_table:GOODBYE_ASIDE": (0x1601, TOKEN_KEY),
     "dlm.table.copies.saved_table:SAVED_ASIDE": (0xE01, TOKEN_KEY),
     "dlm.table.copies.stored_facts:FACTS_ASIDE": (0x1701, TOKEN_KEY),
+    "dlm.table.facts.lineage:ACCEPTED_ASIDE": (0x1801, TOKEN_KEY),
     "dlm.table.grants.barriers:FLAGS": (0x100108, LOCK_FIELD),
     "dlm.table.grants.kept_locks:REPLACE": (1, "every member shortens a keep time for a KEEP with this mode"),
     "dlm.table.grants.kept_locks:SEALED": (1 << 32, "every member stores it in a kept lock that is being broken"),

@@ -71,7 +71,7 @@ class StoredFacts(Protocol):
     STORE: str  #: the name of the store
 
     def describe(self, rows: Mapping[bytes, bytes]) -> Iterator[FactItem]:
-        """Yield the items in the order of their keys. The row that records a doubt is not an item."""
+        """Yield the items in the order of their keys. The rows that record a loss are not items."""
 
     def key_for(self, kind: FactKind, name: str, space: str = "default") -> bytes:
         """Return the key of a counter, a job record or a lockspace, whether or not it exists."""
@@ -84,6 +84,9 @@ class StoredFacts(Protocol):
 
     def doubt(self, rows: Mapping[bytes, bytes]) -> str:
         """Return a sentence that says why these rows may be outdated, or an empty text if they are not in doubt."""
+
+    def lineage(self, rows: Mapping[bytes, bytes]) -> int:
+        """Return the number of the ring in which these rows have had their last loss, or 0."""
 
     def install(
         self,

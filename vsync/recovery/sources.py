@@ -305,7 +305,10 @@ def _add_stores(source: Source, stores: Mapping[str, SavedStore], is_verified: b
         if saved.gaps:
             source.notes.append(f"its {name} are incomplete: {saved.gaps}")
         if saved.stamp is not None and not is_lost:
-            source.ages[name] = Age(saved.stamp, catalog.whole_since, not saved.gaps)
+            lineage = catalog.whole_since
+            if lineage and name != STATES and saved.rows:  # the facts may have had a later loss by themselves
+                lineage = max(lineage, stored_facts().lineage(saved.rows))
+            source.ages[name] = Age(saved.stamp, lineage, not saved.gaps)
 
 
 def _add_facts(source: Source, rows: Mapping[bytes, bytes]) -> None:

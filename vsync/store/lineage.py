@@ -9,8 +9,8 @@ was absent may have changes that this lineage has never seen, so stamps of diffe
    begins with a doubt. A lineage without such a decision has no such right, because its view may never have been
    stored.
 
-Only the catalog of the states records a lineage, so it also stands for the node's other stores. Their service may
-bring a state in memory, so rule 2 cannot choose for them. They follow rule 1, and are in doubt too.
+This module decides by the lineage of the states. The facts have their own (``dlm.table.facts.lineage``), but none
+begins beside a node of 0.7.0. So rule 1 also applies to the other stores of a node whose states have diverged.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from typing import NamedTuple
 import msgpack
 
 from vsync.helpers.shapes import COUNT, unpacked
-from vsync.store.copies import EMPTY, OVERRIDDEN, Stamp, announcements, has_guarantee
+from vsync.store.copies import EMPTY, Stamp, announcements, has_guarantee
 from vsync.types.views import View
 
 _STATES = 0  # the key under which members announce their copies of the states
@@ -67,27 +67,9 @@ def diverged_from(view: View, key: int, node: int) -> int:
     stamp, own = _stamps(view, key).get(node), lineages.get(node)
     if stamp is None or own is None or not (lineage := continuing_lineage(view)):
         return 0
-    if own.ring == lineage:
-        return _overtaking_lineage(view, key, stamp) if key != _STATES else 0
-    # A node that has lost its states does not know its lineage.
-    return lineage if own.ring or stamp.view.seq < lineage else 0
-
-
-def doubt_of_divergence(view: View, key: int) -> str:
-    """Return why the newest copy of another store may lack confirmed changes; empty if the lineages agree."""
-    lineages, lineage = _lineages(view), continuing_lineage(view)
-    if len(lineages) < len(view.entries) or not has_guarantee(view):
-        return ""
-    stamps = [stamp for node, stamp in _stamps(view, key).items() if lineages[node].ring == lineage]
-    is_recovered = any(each == (lineage, True) for each in lineages.values())
-    return OVERRIDDEN if is_recovered and stamps and _overtaking_lineage(view, key, max(stamps)) else ""
-
-
-def _overtaking_lineage(view: View, key: int, stamp: Stamp) -> int:
-    """Return a lineage that does not continue, although one of its members has a copy of a later view, or 0."""
-    lineages, lineage = _lineages(view), continuing_lineage(view)
-    later = [node for node, other in _stamps(view, key).items() if other.view > stamp.view and node in lineages]
-    return max((lineages[node].ring for node in later if lineages[node].ring != lineage), default=0)
+    # A copy of a later view than the states may be of the new lineage already, or each restart would keep it again.
+    is_earlier = stamp.view.seq < lineage or stamp.view <= _stamps(view, _STATES).get(node, EMPTY).view
+    return lineage if own.ring != lineage and is_earlier else 0
 
 
 def _are_alike(lineages: Mapping[int, Lineage]) -> bool:

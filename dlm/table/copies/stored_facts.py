@@ -10,7 +10,6 @@ from collections.abc import Iterator, Mapping
 
 import msgpack
 
-from dlm.table.facts import DOUBT
 from dlm.table.grants.pins import set_pin
 from dlm.table.grants.resource import Resource
 from dlm.table.lockspace_options import Configured, Options
@@ -32,14 +31,12 @@ def load_spaces(table: Table, rows: Mapping[bytes, bytes], configured: Configure
         table.spaces.set_options(space, Options(*options).changed(configured.changes(name)))
 
 
-def load_names(table: Table, rows: Mapping[bytes, bytes], doubt: str) -> Iterator[int]:
-    """A job: give a new table the stored pins. ``doubt`` says why some may be missing or outdated."""
+def load_names(table: Table, rows: Mapping[bytes, bytes]) -> Iterator[int]:
+    """A job: give a new table the stored pins."""
     for key, row in rows.items():
         if 0 in key:
             _pin(table, key, *msgpack.unpackb(row))
             yield ITEM_COST
-    if doubt and DOUBT not in table.facts.rows:
-        _pin(table, DOUBT, 0, doubt.encode())
 
 
 def _pin(table: Table, key: bytes, account: int, value: bytes) -> None:

@@ -22,6 +22,9 @@ if TYPE_CHECKING:
 #: The empty name in ``default``, which no client can lock. While it is pinned, confirmed facts may be missing, and
 #: its value says why. As a pin it is part of every kind of copy of the table.
 DOUBT = b"\0"
+#: The pin of ``dlm.table.facts.lineage``. No client can lock or list it, because their keys omit ``default``.
+LINEAGE = b"default\0"
+LOSS_RECORDS = frozenset({DOUBT, LINEAGE})  #: the rows that are nobody's data
 MAX_NOTED = 10_000  #: changes that are noted one by one while the disks hang
 
 

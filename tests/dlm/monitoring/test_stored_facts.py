@@ -11,7 +11,7 @@ import pytest
 import dlm
 import vsync
 from dlm.protocol.fact_rows import PORTION_ROWS, PinRow, packed
-from dlm.table.facts import DOUBT
+from dlm.table.facts import DOUBT, LINEAGE
 from dlm.testing.clusters.memory import MemoryCluster
 from vsync.errors import RequestFailed, VsyncError
 from vsync.monitoring.extension import load_extension
@@ -80,7 +80,7 @@ def test_a_backup_returns_after_a_loss_with_a_counter_that_the_operator_has_adva
         assert FACTS.install(operator, chosen, WAIT_S) == {}
         assert FACTS.doubt(rows_of(cluster))
         assert [FACTS.end_doubt(operator, WAIT_S) for _ in range(2)] == [True, False]
-    assert rows_of(cluster) == chosen
+    assert (rows := rows_of(cluster)) == chosen | {LINEAGE: rows[LINEAGE]}
     locks = cluster.connect("c", space="shop")
     assert locks.counter("orders").add() == 1001
     assert not locks.once_per("report", 1e7, lambda held: None)

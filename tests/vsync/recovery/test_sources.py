@@ -1,12 +1,20 @@
-"""How a recovery reads an export."""
+"""How a recovery reads files."""
 
 import tracemalloc
 
+import msgpack
 import pytest
 
+from dlm.table.facts import LINEAGE
+from tests.mutation import fails_with, reverted
 from vsync.errors import SnapshotError
 from vsync.recovery import sources
+from vsync.recovery.ranking import best_of_fact
 from vsync.replicas.importing import exported
+from vsync.services.states.catalog import GLOBAL
+from vsync.store.copies import Stamp
+from vsync.store.saved import SavedStore
+from vsync.types.views import RingId
 
 
 def write(path, state):
@@ -32,3 +40,16 @@ def test_an_export_that_is_replaced_after_the_choice_is_refused(tmp_path):
     for part in contents():
         with pytest.raises(SnapshotError):
             list(part)
+
+
+@fails_with(reverted(sources._add_stores, "stored_facts().lineage(saved.rows)", "0"))
+def test_a_backup_from_after_a_loss_of_only_the_facts_does_not_outrank_an_earlier_one():
+    def backup(ring, facts):
+        source, stamp = sources.Source(str(ring), sources.BACKUP), Stamp(RingId(ring, 1), 1)
+        rows = {"states": {GLOBAL: msgpack.packb((1, ""))}, "facts": facts}
+        sources._add_stores(source, {name: SavedStore(stamp, each, {}.get) for name, each in rows.items()}, True)
+        return source
+
+    earlier = backup(4, {b"\0job": msgpack.packb((0, b"done"))})
+    later = backup(8, {LINEAGE: msgpack.packb((0, msgpack.packb((6, 0, 0))))})
+    assert (best_of_fact(b"\0job", [earlier, later], True), later.notes) == ([earlier], [])

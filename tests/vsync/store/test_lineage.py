@@ -3,8 +3,7 @@
 from tests.mutation import fails_with, reverted
 from tests.vsync.store_views import KEY, LOST, copy, view_of
 from vsync.store import lineage
-from vsync.store.copies import OVERRIDDEN
-from vsync.store.lineage import LINEAGE_ASIDE, Lineage, diverged_from, doubt_of_divergence, recovered_stamp
+from vsync.store.lineage import LINEAGE_ASIDE, Lineage, diverged_from, recovered_stamp
 
 OLD, RECOVERED, UNKNOWN = Lineage(1, True), Lineage(5, True), Lineage(0, False)
 
@@ -23,18 +22,18 @@ def keeping(view, key):
 
 def test_a_node_that_is_only_behind_keeps_nothing():
     view = meeting((copy(8), copy(8), RECOVERED), (copy(6), copy(6), RECOVERED), (copy(6), LOST, UNKNOWN))
-    assert (keeping(view, KEY), keeping(view, 0), doubt_of_divergence(view, KEY)) == ([], [], "")
+    assert (keeping(view, KEY), keeping(view, 0)) == ([], [])
 
 
 def test_nodes_from_before_a_recovery_keep_their_facts_even_without_states():
     view = meeting((copy(6), copy(6), RECOVERED), (copy(4), copy(4), OLD), (copy(4), LOST, UNKNOWN))
-    assert (keeping(view, KEY), keeping(view, 0), doubt_of_divergence(view, KEY)) == ([2, 3], [2], "")
+    assert (keeping(view, KEY), keeping(view, 0)) == ([2, 3], [2])
 
 
-@fails_with(reverted(lineage._overtaking_lineage, "return max(", "return 0 * max("))
-def test_recovered_facts_that_an_earlier_lineage_overtakes_are_kept_and_in_doubt():
-    view = meeting((copy(6), copy(6), RECOVERED), (copy(8), copy(8), OLD))
-    assert (keeping(view, KEY), keeping(view, 0), doubt_of_divergence(view, KEY)) == ([1, 2], [2], OVERRIDDEN)
+@fails_with(reverted(lineage.diverged_from, " and is_earlier", ""))
+def test_facts_of_the_new_lineage_are_not_kept_while_the_states_still_catch_up():
+    view = meeting((copy(8), copy(8), RECOVERED), (copy(8), copy(4), OLD))
+    assert (keeping(view, KEY), keeping(view, 0)) == ([], [2])
 
 
 @fails_with(

@@ -231,7 +231,7 @@ class TestPace:
     def test_a_step_has_fewer_names_if_they_have_locks(self) -> None:
         table = table_of(0)
         rows = {key_of("default", b"%d/counter" % number): msgpack.packb((7, b"1")) for number in range(ROWS)}
-        sum(load_names(table, rows, ""))
+        sum(load_names(table, rows))
         joiner = Joiner(RING, 3, 0)
         for chunk in send(Donor(RING, table, 0)):
             take(joiner, chunk)
@@ -241,7 +241,7 @@ class TestPace:
     def test_a_value_block_costs_far_less_than_locks_of_its_size(self, size: int, fewest: int, most: int) -> None:
         table = table_of(0)
         rows = {key_of("default", b"%d" % number): msgpack.packb((7, bytes(size))) for number in range(ROWS)}
-        sum(load_names(table, rows, ""))
+        sum(load_names(table, rows))
         donor, joiner = Donor(RING, table, 0), Joiner(RING, 3, 0)
         for chunk in send(donor):
             joiner.on_chunk(chunk)
