@@ -6,6 +6,7 @@ import time
 from tests.machines import advice
 from tests.machines.random_operator.site import has_state
 from tests.machines.rig import are_together, eventually
+from vsync.runtime.storage.set_aside import set_aside_files
 
 REPAIR_S = 180
 IGNORED = advice.PAST | {"long_wait"}  #: the judge's programs wait for one lock on purpose
@@ -13,6 +14,7 @@ IGNORED = advice.PAST | {"long_wait"}  #: the judge's programs wait for one lock
 _INVITE = re.compile(r"run (vsync invite(?: --replace \S+)?) on a member, then run the printed")
 _MOVE = re.compile(r"run (vsync move --address ADDRESS --dir [^\s;,]+)")
 _ON_OTHER_HOSTS = re.compile(r"Run this on every other host.*?: (vsync move .*)")
+_LOSS = re.compile(r"# vsync (recover|restore|bootstrap --override)")
 _LEAVE = re.compile(r"run (vsync leave --dir [^\s;,]+)")
 
 
@@ -107,9 +109,20 @@ def _follow(site, machine, row):
     noted = len(site.rig.transcript)
     if not site.autopilot and row["code"] == "daemon_waiting" and "correct the seeds" in row["remedy"]:
         hands["up"](machine)
+    if row["code"] == "copy_set_aside":
+        _delete_files_set_aside(site.rig, site.running)
     if steps:
         advice.follow(machine, row | {"steps": steps}, when, hands, site.nodes, strict=False)
     return len(site.rig.transcript) > noted
+
+
+def _delete_files_set_aside(rig, machines):
+    """A host that joins again after a loss keeps its previous databases. Without a loss, none may remain."""
+    assert any(map(_LOSS.search, rig.transcript)), "a node has set files aside without a loss"
+    for machine in filter(has_state, machines):
+        if files := [each.path for each in set_aside_files(machine.dir / "state") if each.stays]:
+            machine.run("vsync recover --dry-run")
+            machine.must("rm -f " + " ".join(f"{file} {file}-wal" for file in files))
 
 
 def _has_host(site, step):
