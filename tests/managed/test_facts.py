@@ -9,6 +9,7 @@ import pytest
 
 import dlm
 from dlm.node.facts import QUOTAS
+from dlm.table.facts import LINEAGE
 from dlm.table.grants.pins import Purpose
 from tests.managed.hosts import Hosts
 from tests.vsync.backup.files import read_backup
@@ -114,7 +115,9 @@ def test_a_backup_has_a_full_quota_of_counters(hosts):
     restore_and_accept(hosts)
     hosts("b", "join", hosts.invite("a"))
     hosts("b", "backup", "again")
-    assert read_backup(hosts.folder / "again").stores == saved.stores
+    again = read_backup(hosts.folder / "again").stores
+    assert again["facts"].pop(LINEAGE)  # the record of the restore
+    assert again == saved.stores
     assert add(hosts.url("b"), "77777") == 2
 
 
