@@ -16,7 +16,7 @@ from dlm.node.locks import deferred_replies
 from dlm.node.locks.kept_locks import KeptLocks
 from dlm.node.locks.parked_locks import ParkedLocks
 from dlm.node.locks.taken_locks import TakenLocks
-from dlm.node.lockspaces.access import LockspaceAccess
+from dlm.node.lockspaces.access import LockspaceAccess, Revocation
 from dlm.node.memory_guard import MemoryGuard
 from dlm.node.operators.drain import Drain
 from dlm.node.requests import keep_requests
@@ -33,6 +33,7 @@ from dlm.table.copies.table_copy import Replica
 from dlm.table.failures import Failures
 from dlm.table.state import TableState
 from dlm.table.table import Table
+from tests.lab.locks.swarm.drills import draw_drills
 from tests.lab.locks.swarm.outage_mutants import OF_OUTAGES
 from tests.lab.locks.swarm.overload.mutants import OF_OVERLOAD
 from tests.lab.locks.swarm.plan import Plan
@@ -47,6 +48,10 @@ from vsync.ring.ordering.window import RingWindow
 def _script(**parts: object) -> Needs:
     """Return the need for a full stop that has these parts."""
     return lambda plan: all(getattr(plan.full_stop, name) == value for name, value in parts.items())
+
+
+def _drill(name: str) -> Needs:
+    return lambda plan: name in draw_drills(plan)
 
 
 def _limits_holds(plan: Plan) -> bool:
@@ -66,6 +71,9 @@ OF_MEMORY = (
 )  # fmt: skip
 
 OF_KEPT_LOCKS = (
+    Mutant("drill: a lockspace stays open for a user who has lost access", "DRILL",
+        (Revocation.review_access, "del self._sessions[number].spaces[name]", "pass"),
+        needs=_drill("replace_permissions")),
     Mutant("a change of a lockspace is confirmed on delivery", "OPTION",
         (LockspaceAccess._tell,
             "self._replies.confirmations.reply_when_stored(pending.session, pending.rid, confirm, created)",

@@ -7,6 +7,7 @@ from typing import Any
 
 from dlm.node.requests.verbs import VERBS
 from dlm.protocol.arguments import FLAGS
+from dlm.protocol.modes import EX, NL
 
 #: What msgpack can carry. No number is a valid lock delay or time-out that would outlast a run.
 _ODD: tuple[Any, ...] = (
@@ -31,6 +32,36 @@ _MORE: dict[str, dict[str, Any]] = {
     "keep": {"secret": bytes(16)},
     "resume": {"secret": bytes(16), "move": 1},
 }
+
+_BAD = "invalid"
+_PERMIT = {"name": b"q/permits", "mode": EX, "permits": 2}
+_PARTY = {"name": b"q/barrier", "mode": NL, "parties": 2}
+_RESUME = {"name": b"held", "secret": bytes(16), "move": 1}
+#: Requests with exactly one fault, and the code of each refusal. Handle 1 is an ordinary lock, and 2 is unused.
+MALFORMED: tuple[tuple[str, dict[str, Any], str], ...] = (
+    ("lock", _PERMIT | {"mode": NL}, _BAD),
+    ("lock", _PERMIT | {"permits": 1 << 20}, _BAD),
+    ("lock", _PERMIT | {"name": b"q"}, _BAD),
+    ("lock", _PARTY | {"mode": EX}, _BAD),
+    ("lock", _PARTY | {"name": b"q"}, _BAD),
+    ("lock", _PARTY | {"value": b"x"}, _BAD),
+    ("count", {"name": b"q/counter", "amount": 1 << 63}, _BAD),
+    ("count", {"name": b"q", "amount": 1}, _BAD),
+    ("pin", {"h": 1, "on": 1}, _BAD),
+    ("install_facts", {"rows": [], "repeat": 1}, _BAD),
+    ("install_facts", {"rows": [], "expected": [b"x"]}, _BAD),
+    ("install_facts", {"rows": [(b"default", None)]}, _BAD),
+    ("renew", {"h": 1, "max_hold_us": 1}, _BAD),
+    ("unlock_all", {"locks": [{"h": 1}] * 20_000}, _BAD),
+    ("resume", _RESUME | {"move": (1 << 63) - 1}, _BAD),
+    ("resume", _RESUME | {"h": 1}, "exists"),
+    ("auto_keep", {"secret": bytes(16)}, "not_supported"),
+    ("space_set", {"space": "*", "fencing": True}, _BAD),
+    ("space_set", {"answer": "never"}, _BAD),
+    ("space_set", {"lock_delay_ms": 1 << 40}, _BAD),
+    ("space_release", {"force": 3}, _BAD),
+    ("drain", {"on": 1}, _BAD),
+)
 
 
 def draw_request(rng: Random, space: str, name: bytes, wrong: float) -> tuple[str, dict[str, Any]]:

@@ -13,6 +13,7 @@ from dataclasses import dataclass, replace
 
 from tests.lab.locks.programs.reports import SHORT_POLLS, level_of, reporting
 from tests.lab.locks.swarm.budgets import SHORT_PAUSES, shrunk
+from tests.lab.locks.swarm.drills import Drills, draw_drills
 from tests.lab.locks.swarm.plan import Plan, draw_full_stop, draw_outages, draw_plan
 from tests.lab.locks.swarm.plugin import SwarmPlugin
 from tests.lab.ring.faults.nemesis import Nemesis
@@ -140,15 +141,22 @@ def _run(cluster: SimCluster, swarm: SwarmPlugin) -> None:
         plugin.settle(cluster)
     nemesis.mend()
     cluster.network.options = replace(options.links, loss=0.0)
+    _calm_down(cluster, swarm)
+    if drills := draw_drills(swarm.plan):
+        cluster.add(Drills(swarm.plan, swarm.lockers, drills))
+        _calm_down(cluster, swarm)
+    for plugin in cluster.plugins:
+        plugin.finish(cluster)
+
+
+def _calm_down(cluster: SimCluster, swarm: SwarmPlugin) -> None:
     deadline = Deadline(cluster, cluster.patience)
     while missing := cluster.unsettled() if all(node.up for node in cluster.nodes.values()) else "a node is down":
         if swarm.dropped_questions.is_awaited():
             deadline = Deadline(cluster, cluster.patience)
         if deadline.has_passed():
             raise Violation("EVS-E26", f"no calm {deadline.span / SECOND:g} s after the last fault: {missing}")
-        _advance(cluster, options.timing.join)
-    for plugin in cluster.plugins:
-        plugin.finish(cluster)
+        _advance(cluster, cluster.options.timing.join)
 
 
 def _advance(cluster: SimCluster, duration: int) -> None:
