@@ -111,6 +111,7 @@ def test_a_release_does_not_wait_for_unsent_requests():
     assert (crowd.count("lock"), crowd.count("unlock")) == (FIRST_SIZE, 1)
 
 
+@fails_with(named(OF_OVERLOAD, "overload: an unsent try counts as taken"))
 @pytest.mark.parametrize(
     "attempt",
     [
@@ -121,7 +122,6 @@ def test_a_release_does_not_wait_for_unsent_requests():
     ],
     ids=["acquire", "try_lock", "semaphore", "all"],
 )
-@fails_with(named(OF_OVERLOAD, "overload: an unsent try counts as taken"))
 def test_a_try_that_was_never_sent_does_not_report_the_name_as_taken(attempt):
     crowd = Crowd(nodes=1)
     crowd.fill_window()
