@@ -13,7 +13,7 @@ from pathlib import Path
 
 from vsync.helpers.files import exists, sync_directory
 from vsync.runtime.storage import database
-from vsync.runtime.storage.database import FAILURES, FORMAT, HEAD, Head
+from vsync.runtime.storage.database import FAILURES, FORMAT, HEAD, Head, checksum
 from vsync.runtime.storage.set_aside import UNUSABLE, former_kind, set_aside
 from vsync.services.states.catalog import GLOBAL, Catalog
 
@@ -43,14 +43,22 @@ def _lineage(states: Path) -> int:
 
 
 def _is_unused(path: Path) -> bool:
-    """True if the file has never had the copy of a view. An interrupted restore leaves such files."""
+    """True if the file is empty, or has never had the copy of a view, as after an interrupted restore."""
     head = Head.decode(_row(path, HEAD))
     if head is None or head.version != FORMAT:
         return False
     with contextlib.suppress(FileNotFoundError):  # SQLite may have dropped a corrupt log
         if head.number < int.from_bytes(path.with_suffix(".written").read_bytes()):
             return False
-    return head.stamp is None or not head.stamp.view.seq
+    return head.stamp is None or not head.stamp.view.seq or _is_empty(path, head)
+
+
+def _is_empty(path: Path, head: Head) -> bool:
+    """Every store begins with one row. The checksum in the head proves that no other one is missing."""
+    with contextlib.suppress(TypeError, *FAILURES), contextlib.closing(database.connect(path)) as db:
+        rows = db.execute("SELECT key, value FROM rows WHERE key != ? LIMIT 2", (HEAD,)).fetchall()
+        return len(rows) == 1 and head.total == checksum(*rows[0])
+    return False
 
 
 def _row(path: Path, key: bytes) -> bytes | None:

@@ -15,19 +15,20 @@ from vsync.runtime.storage import former_node
 from vsync.runtime.storage.salvage import salvage
 from vsync.runtime.storage.set_aside import set_aside_files
 from vsync.runtime.storage.state_directory import STORES
-from vsync.services.states.catalog import GLOBAL
+from vsync.services.states.catalog import GLOBAL, LIMITS
 from vsync.store.copies import Copy, Stamp
 from vsync.types.views import RingId
 
 USED, RESTORED = Stamp(RingId(9, 1), 5), Stamp(RingId(0, 1), 0, is_binding=False)
-ROWS = {GLOBAL: msgpack.packb((7, ""))}
+EMPTY = {GLOBAL: msgpack.packb((7, ""))}
+ROWS = EMPTY | {LIMITS: msgpack.packb(((9, 1), [("state_mb", 5)]))}
 KEPT = {"facts.db.ab-7.former": ROWS, "states.db.ab-7.former": ROWS}
 
 
-def fill(directory, stamp=USED):
+def fill(directory, stamp=USED, rows=ROWS):
     directory.write(StateRecord(9, last_primary=USED.view, cluster_id=0xAB).encode())
     for name in STORES:
-        directory.open_store(name, Copy(stamp, ROWS, is_new=False))
+        directory.open_store(name, Copy(stamp, rows, is_new=False))
 
 
 def kept_in(path):
@@ -62,6 +63,14 @@ def test_commands_keep_the_databases_of_all_previous_nodes(place):
         place.write_state(STORED, fill)
     place.clear()
     assert kept_in(place.state_dir) == KEPT | {f"{name}2": rows for name, rows in KEPT.items()}
+
+
+@fails_with(reverted(former_node._is_unused, " or _is_empty(path, head)", ""))
+def test_a_cluster_that_has_only_used_locks_leaves_no_file(tmp_path):
+    """``vsync check`` would report such files until an operator deletes them."""
+    (place := Place.of(str(tmp_path))).write_state(STORED, lambda directory: fill(directory, rows=EMPTY))
+    rejoin(place)
+    assert not kept_in(place.state_dir)
 
 
 def test_the_databases_that_the_last_release_has_moved_stay_too(place):
