@@ -9,10 +9,20 @@ from tests.repo.pages import ROOT
 EXPECTED = {"backup", "bootstrap", "nodes", "recover", "status"}
 
 
+def _section(heading):
+    return re.split(r"(?m)^#+ ", (ROOT / "docs/disasters.md").read_text().partition(f"# {heading}\n")[2])[0]
+
+
+def printed(heading, start, **placeholders):
+    """Return the arguments of the first ``vsync`` command in a section that begins with ``start``."""
+    found = re.search(rf"`vsync ({re.escape(start)}[^`]*)`", _section(heading))
+    assert found, (heading, start)
+    return [placeholders.get(word, word) for word in shlex.split(found[1])]
+
+
 def commands_of(heading, *others):
     """Return the arguments of each ``vsync`` command in the numbered steps of a section."""
-    section = re.split(r"(?m)^#+ ", (ROOT / "docs/disasters.md").read_text().partition(f"# {heading}\n")[2])[0]
-    steps = re.findall(r"(?m)^\d+\. .*(?:\n   .*)*", section)
+    steps = re.findall(r"(?m)^\d+\. .*(?:\n   .*)*", _section(heading))
     assert steps, heading
     commands = [shlex.split(command) for command in re.findall(r"`vsync ([^`]+)`", " ".join(steps))]
     assert {words[0] for words in commands} <= {*EXPECTED, *others}, commands
