@@ -65,9 +65,14 @@ def test_changes(url: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert [(row["id"], row["name"], row["votes"], row["since"]) for row in rows["nodes"]] == [
         (1, "alpha", 2, 0), (2, "gamma", 1, 4), (9, "delta", 0, 5),
     ]  # fmt: skip
-    assert run(["nodes", "remove", "gamma", "--yes", "--url", url]) == 0
-    printed = capsys.readouterr()
-    assert (printed.out.splitlines()[0], "vsync keys rotate" in printed.err) == ("Version 6", True)
+    assert out(capsys, url, "remove", "gamma", "--yes").splitlines()[0] == "Version 6"
+
+
+def test_a_removal_says_that_the_key_stays_valid(url: str, capsys: pytest.CaptureFixture[str]) -> None:
+    out(capsys, url, "add", "beta", "127.0.0.1:7002", "--votes", "0")
+    assert run(["nodes", "remove", "beta", "--yes", "--url", url]) == 0
+    said = " ".join(capsys.readouterr().err.split())
+    assert ("stays valid" in said, "vsync keys rotate" in said) == (True, True)
 
 
 def test_export_is_what_the_file_needs(url: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -17,7 +17,7 @@ from dlm.table.facts import installation
 from tests.mutation import fails_with, reverted
 from tests.timers import LiveCluster, timers
 from tests.vsync.memory_nodes import WAIT
-from tests.vsync.recovery.procedures import commands_of
+from tests.vsync.recovery.procedures import commands_of, printed
 from tests.vsync.replicas.programs import Log, listed, wait_for_checkpoint
 from tests.waiting import until
 from vsync.backup import node_copy
@@ -191,6 +191,41 @@ def test_a_corrupt_row_on_a_single_node_costs_only_its_own_newest_writes(cluster
     assert (is_lost(cluster), cluster.count_on()) == (True, 3)  # the intact store keeps serving
     cluster.follow("A file is corrupt on a single node")
     assert (cluster.text(), cluster.text("other"), cluster.count_on()) == (b"a", b"x", 4)
+
+
+@pytest.mark.long
+def test_a_corrupt_counter_on_a_single_node_costs_only_its_own_newest_numbers(cluster):
+    heading = "A file is corrupt on a single node"
+    cluster.fill()
+    cluster.count_on(5, "other")
+    cluster.run("backup", "cluster.backup")
+    cluster.count_on()
+    cluster.stop(1)
+    Path("1/dlm.saved").unlink(missing_ok=True)
+    with contextlib.closing(sqlite3.connect("1/facts.db")) as db, db:
+        assert db.execute("UPDATE checked_rows SET value = x'00' WHERE instr(key, ?)", (b"other",)).rowcount == 1
+    cluster.start(1)
+    cluster.run(*printed(heading, "recover"), code=1)
+    cluster.run(*printed(heading, "recover"), "--use", "facts.db.unusable")
+    cluster.run(*printed(heading, "backup"))
+    assert (cluster.text(), cluster.count_on(), cluster.count_on(name="other")) == (b"ab", 4, 6)
+
+
+@pytest.mark.long
+def test_a_mistake_is_undone_with_an_export_or_with_the_previous_checkpoint(cluster, monkeypatch):
+    heading, names = "A state or a counter was destroyed by mistake", {"NAME": "prices", "FILE": "export"}
+    cluster.fill()
+    cluster.run(*printed("Make a backup", "states export", **names))
+    cluster.write(b"mistake")
+    cluster.run(*printed(heading, "states import", **names))
+    assert cluster.text() == b"ab"
+    monkeypatch.setattr(quotas, "LEAST_LOG", 100)
+    with Log().open(cluster.nodes[1], "prices", save=lambda: b"faulty") as replica:
+        replica.write(bytes(200), WAIT)
+        wait_for_checkpoint(replica)
+    assert cluster.text() == b"faulty"
+    cluster.run(*printed(heading, "states discard", **names))
+    assert cluster.text() == b"ab" + bytes(200)
 
 
 def test_a_state_and_a_counter_that_were_destroyed_by_mistake(cluster):
