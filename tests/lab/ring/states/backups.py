@@ -10,7 +10,7 @@ The ledger takes a backup for a read, so an unconfirmed write in it breaks STATE
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from functools import cached_property, partial
 from importlib import import_module
 from itertools import count
@@ -34,6 +34,7 @@ from vsync.cli import recovery_report
 from vsync.errors import VsyncError
 from vsync.runtime.storage.store_file import StoreFile
 from vsync.services.states.catalog import GLOBAL, Catalog
+from vsync.store.copies import EMPTY
 from vsync.testing.evs_views import Violation
 
 if TYPE_CHECKING:
@@ -64,7 +65,7 @@ class Backups:
     def _new_path(self, stem: str) -> str:
         return str(self._folder / f"{stem}{next(self._numbers)}")
 
-    def _start(self, host: SimNode, verb: str, flow: Callable[[Program], Any]) -> Call:
+    def _start(self, host: SimNode, verb: str, flow: Callable[[Program], Awaitable[str]]) -> Call:
         world = self.world
         program = world.program_at(host, is_new=True)
         program.is_closing = True
@@ -217,7 +218,7 @@ class _Attempt:
         """Return the newest copies of the lineage that was shown."""
         hosts = [each for each in self._world.cluster.nodes.values() if self._world.guarantee.has_copy(each)]
         hosts = [each for each in hosts if _lineage_of(each.copies[STATES].rows) == self._lineage]
-        if (host := max(hosts, key=lambda each: each.copies[STATES].stamp, default=None)) is None:
+        if (host := max(hosts, key=lambda each: each.copies[STATES].stamp or EMPTY, default=None)) is None:
             return {}
         return stored_copies(host.copies[STATES].rows, host.blocks.get, self._world.ledgers)
 

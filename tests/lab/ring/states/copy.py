@@ -98,7 +98,7 @@ def stored_copies(
         blocks = [data for key in keys if (data := read(key)) is not None and key_of(place_of(key), data) == key]
         if len(blocks) < len(keys):
             continue
-        copy = DictionaryCopy(0, bool) if name.startswith(DICTIONARY) else ListCopy(0, bool, False)
+        copy = DictionaryCopy(0, lambda: None) if name.startswith(DICTIONARY) else ListCopy(0, lambda: None, False)
         copy.machine.load(b"".join(blocks[: (split := len(pieces) - newest.extra)]))
         writes = list(msgpack.Unpacker(BytesIO(b"".join(blocks[split : len(pieces)]))))
         for index, writer, _, _, batch in msgpack.Unpacker(BytesIO(b"".join([*blocks[len(pieces) :], state.tail]))):

@@ -277,7 +277,7 @@ class Episodes(Faults):
         world.say(f"the cause is: {cause}, and the remedy: {way}")
         with shrunk(BUDGETS), self._with_files() as files:
             for host, file in files.items():
-                file.on_room = lambda room, node=host.id: world.say(f"node {node} has {room >> 20} MiB of room")
+                file.on_room = partial(self._say_room, host)
             world.wait(0.01)
             for file in files.values() if cause != "other files" else ():
                 file.is_quota = cause == "quota"
@@ -298,6 +298,9 @@ class Episodes(Faults):
         for host in self.hosts:
             host.disk_measured(PLENTY)
         hoard.close()
+
+    def _say_room(self, host: SimNode, room: int) -> None:
+        self.world.say(f"node {host.id} has {room >> 20} MiB of room")
 
     def rescue(self) -> None:
         """Most disks are lost some time after a backup. The operator follows the manual, but may be too early."""

@@ -79,7 +79,8 @@ class Program:
         """Show its copy to the ledger, as ``peek`` could."""
         seen = self.generation, len(self.copy.numbers), id(self.copy.numbers)
         # An imported checkpoint has writes, which are applied before the member names the new generation.
-        if self.generation and seen != self._looked_at and not self.driver.calls.member.feed.is_loading:
+        is_loaded = self.driver is not None and not self.driver.calls.member.feed.is_loading
+        if is_loaded and self.generation and seen != self._looked_at:
             self._looked_at = seen
             self.judge(self.ledger.sees, self, self.generation, self.copy.numbers)
 

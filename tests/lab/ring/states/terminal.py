@@ -83,7 +83,9 @@ class Terminal:
         self._its_turn.acquire()
         try:
             self._end.settle(command(), None)
-        except (Exception, _Killed) as error:  # noqa: BLE001 - ``run`` raises it
+        except _Killed:
+            pass
+        except Exception as error:  # noqa: BLE001 - ``run`` raises it
             self._end.settle(None, error)
         finally:
             self._wait = None
@@ -91,7 +93,8 @@ class Terminal:
 
     def connect(self, *_: object) -> Client:
         """Like ``vsync.connect``."""
-        if (session := self._program.dial()) is None:
+        session: Any = self._program.dial()  # it gets the blocking methods of a ``ThreadChannel``
+        if session is None:
             raise NotConnected("the node is not running")
         session.call = partial(ThreadChannel.call, session)
         session.wait_for = lambda reply, timeout: self._block(reply.done, timeout, reply)
