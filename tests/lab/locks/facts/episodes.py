@@ -8,9 +8,9 @@ FACT-SILENT  Ordinary locks cause no write of a store, and no report.
 from __future__ import annotations
 
 from tests.lab.locks.facts.calls import Call
+from tests.lab.locks.facts.disk_episodes import DiskEpisodes
 from tests.lab.locks.facts.world import Way, World
 from tests.lab.locks.programs.plugin import USERS
-from tests.lab.ring.disks.faults import Faults
 from tests.lab.ring.simulator.host import SimNode
 from tests.lab.ring.simulator.machine import FULL, HUNG
 from vsync.testing.evs_views import Violation
@@ -18,7 +18,7 @@ from vsync.testing.evs_views import Violation
 PROMPT = 0.25  #: leases within which a call ends that nothing delays; each timer that repairs something is longer
 
 
-class Episodes(Faults):
+class Episodes(DiskEpisodes):
     """Each public method without arguments is an episode of ``plan.EPISODES``."""
 
     world: World

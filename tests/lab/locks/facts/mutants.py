@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from dlm.node.facts import Storing
 from dlm.node.locks import deferred_replies
 from dlm.node.operators.fact_installs import FactInstalls
 from dlm.node.transitions import Transitions
 from dlm.table.copies import surviving_state
 from dlm.table.copies.keep_time import KeepTime
-from dlm.table.facts import Facts, installation
+from dlm.table.facts import Facts, installation, lineage
 from tests.lab.mutant import FIRST, Mutant, episodes
+from vsync.runtime.storage.store_file import StoreFile
 from vsync.store import copies
 from vsync.store.store import Store
 
@@ -50,6 +52,18 @@ MUTANTS = (
             "    if facts.source and said[me] == said[facts.source]:\n"
             "        decision = ViewDecision(displaced=decision.displaced, facts=facts._replace(source=me))"),
         needs=episodes("strand")),
+    # failing disks, and lineages
+    Mutant("facts are written after a failed sync without a merge of the log", "FACT-LOST",
+        (StoreFile._after_failure, "self._log_may_have_gap |=", "_ ="), needs=episodes("drop_pages")),
+    Mutant("a loss of the facts begins no lineage", "FACT-KEPT",
+        (lineage.record_loss, "if doubt and not older_members(view, RECORDS_LINEAGE):", "if False:"),
+        needs=episodes("diverge")),
+    Mutant("a returning node overwrites facts that a recovery has not seen", "FACT-KEPT",
+        (lineage.has_diverged, FIRST, "return False"), needs=episodes("diverge")),
+    Mutant("a corrupt file of facts is deleted after a loss that the node has missed", "FACT-KEPT",
+        (Storing._write, "lineage_of(facts.rows).ring", "0"), is_scripted=True),
+    Mutant("a majority replaces recovered facts without a doubt", "FACT-LOST",
+        (lineage.overtakes, FIRST, "return False"), needs=episodes("overtake")),
     # INSTALL
     Mutant("a locked value is replaced", "FACT-LOST",
         (installation._put_pin, " or any(who != PIN for who in resource.locks)", ""),

@@ -16,6 +16,8 @@ EPISODES = {
     "outvote": 0.12, "shrink": 0.1, "strand": 0.12, "cut_short": 0.15, "abandon": 0.1,
     "replace": 0.1, "configure": 0.1,
 }  # fmt: skip
+#: Methods of ``DiskEpisodes``, likewise. They follow the others.
+DISK_EPISODES = {"drop_pages": 0.15, "decay": 0.15, "diverge": 0.25, "overtake": 0.12}
 #: The simulated timers are shorter than the real ones.
 _SHORT: Budgets = {
     **SHORT_PAUSES,
@@ -51,6 +53,5 @@ def draw(seed: int) -> Plan:
     }
     is_remote = rng.random() < 0.15 and faults.options.quorum.excludes
     calls += ("install",) * ("count" in calls and rng.random() < 0.6)
-    return Plan(
-        faults.options, faults.episodes, faults.diskless, faults.upgrades, calls, is_remote, {**_SHORT, **tiny}
-    )
+    episodes = (*faults.episodes, *(kind for kind, share in DISK_EPISODES.items() if rng.random() < share))
+    return Plan(faults.options, episodes, faults.diskless, faults.upgrades, calls, is_remote, {**_SHORT, **tiny})

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 
@@ -10,6 +10,7 @@ from dlm.client.session.flows import Flow
 from dlm.node.service import DlmService
 from dlm.table.copies.stored_facts import STORE
 from tests.lab.locks.facts.calls import Call, Facts
+from tests.lab.locks.facts.last_copies import LastCopies
 from tests.lab.locks.facts.plan import Plan
 from tests.lab.locks.programs.habits import Habits
 from tests.lab.locks.programs.plugin import USERS, Programs
@@ -17,6 +18,7 @@ from tests.lab.locks.programs.program import Program
 from tests.lab.locks.rules import FenceRules, HolderRules, TableRules, ValueRules
 from tests.lab.ring.disks.stage import Stage
 from tests.lab.ring.simulator.host import SimNode
+from tests.lab.ring.simulator.machine import SetAside
 from vsync.service import Service
 from vsync.testing.evs_views import Violation
 from vsync.testing.observations import Noted
@@ -42,6 +44,7 @@ class World(Stage):
         super().__init__(plan, trace, [self.programs])
         self.facts = Facts(self.guarantee, self.met)
         self.facts.on_told, self.facts.trace = lambda: self._step("told"), self.say
+        self._last_copies = LastCopies(self.cluster, self.facts.sums)
         self.cluster.trace.subscribe(Noted, self._noted)
 
     # -- hooks of the simulator
@@ -50,6 +53,26 @@ class World(Stage):
         """Return the lock manager of a node that starts."""
         self.lockers[config.node] = DlmService(replace(config, sections={"remote": {}} if self.plan.remote else {}))
         return (self.lockers[config.node],)
+
+    def started(self, node: SimNode) -> None:
+        """Faults may have changed its disk."""
+        super().started(node)
+        node.on_give_up = partial(self._given_up, node)
+        self._last_copies.note(node)
+
+    def _stored(self, node: SimNode, step: str) -> None:
+        super()._stored(node, step)
+        if step == "synced":
+            self._judge_loss(f"node {node.id} overwrites", self._last_copies.note(node))
+
+    def _given_up(self, node: SimNode, file: SetAside) -> None:
+        if file.store == STORE:
+            self.met["file given up"] += 1
+            self._judge_loss(f"node {node.id} deletes", file.copy.rows)
+
+    def _judge_loss(self, what: str, rows: Mapping[bytes, bytes]) -> None:
+        if "policy" not in self.guarantee.gaps:
+            self._last_copies.check(what, rows)
 
     def stopped(self, node: SimNode) -> None:
         """Forget its table."""

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.lab.locks.facts.plan import EPISODES, draw
+from tests.lab.locks.facts.plan import DISK_EPISODES, EPISODES, draw
 from tests.sim.checks import meet_all
 from vsync.types.settings import POLICIES
 
@@ -20,7 +20,8 @@ def test_the_first_seeds_break_no_rule_and_meet_all_that_matters():
     wanted = (
         "table lost", "job skipped", "stranger refused", "lockspace created", "recovery reported", "loss accepted",
         "call: outdated", "call: no_state_dir", "call: OutcomeUnknown", "a majority must continue", "nodes: set",
-        "bad disks judged", "silence judged", "install: ok", "install: busy",
+        "bad disks judged", "silence judged", "install: ok", "install: busy", "file given up",
+        "only the facts were lost", "a recovery was overtaken",
     )  # fmt: skip
-    met = meet_all("facts", (*wanted, *EPISODES), least=100)
+    met = meet_all("facts", (*wanted, *EPISODES, *DISK_EPISODES), least=100)
     assert met["result judged"] > 10 * 100
