@@ -66,6 +66,14 @@ def pytest_collection():
         gc.enable()
 
 
+@pytest.fixture(scope="module", autouse=True)
+def short_collections():
+    """Likewise hide what each file leaves behind. One of them even undoes the freezing, which it tests."""
+    yield
+    gc.collect()
+    gc.freeze()
+
+
 def timeout_of(item: pytest.Item) -> pytest.Mark:
     return item.get_closest_marker("timeout") or pytest.mark.timeout(float(item.config.getini("timeout") or 0)).mark
 
