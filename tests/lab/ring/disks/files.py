@@ -18,7 +18,7 @@ from contextlib import AbstractContextManager, contextmanager
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 from tests.lab.patches import Altered, patched
 from vsync.runtime.storage import reserve
@@ -41,12 +41,12 @@ _UNLIMITED = 1 << 50
 def modelled(host: SimNode, store: str, folder: Path) -> Iterator[SimFile]:
     """While this context lasts, the writes of this store pass a ``SimFile``. It gets a new directory."""
     folder.mkdir()
-    file = host.files[store] = SimFile(host, store, folder)
+    file = host.modelled_files[store] = SimFile(host, store, folder)
     file.open()
     try:
         yield file
     finally:
-        del host.files[store]
+        del host.modelled_files[store]
         shutil.rmtree(folder)
 
 
@@ -90,19 +90,19 @@ class SimFile:
     def attempt(self, write: WriteRows) -> str:
         """Return why a write has failed, or an empty text."""
         blocks = {key: data and range(len(data) * WEIGHT) for key, data in write.blocks.items()}
-        work = replace(write, blocks=blocks), lambda _: None
+        work = replace(write, blocks=cast(Any, blocks)), lambda _: None  # only their lengths count
         with self._file_system():
             try:
-                self._process._carry_out(self, self, work)
+                self._process._carry_out(cast(Any, self), cast(Any, self), work)
             except FAILURES as error:
                 self._process._after_failure(work, error)
                 return str(error)
         return ""
 
     def _idle(self, process: _StoreFile) -> None:
-        if self.host.files.get(self.store) is self and process is self._process and self.host.up:
+        if self.host.modelled_files.get(self.store) is self and process is self._process and self.host.up:
             with self._file_system():
-                process._measure(self)
+                process._measure(cast(Any, self))
             self.host.scheduler.after(IDLE_US, self._idle, process)
 
     def _tell_room(self, room: int, _: object) -> None:
