@@ -83,6 +83,7 @@ OTHERS = {
     "vsync.services.states.catalog:PASTS_KEPT": (10_000, CATALOG),
     "vsync.services.states.catalog:TAIL_BYTES": (16 << 10, CATALOG),
     "vsync.services.states.catalog:WRITERS_KEPT": (256, CATALOG),
+    "vsync.services.states.extents:SEEN_KEPT": (16, CATALOG),
     "vsync.services.states.former_states:MARKS_ASIDE": (0x100, TOKEN_KEY),
     "vsync.services.states.messages:TAG": (0, TOKEN_KEY),
     "vsync.types.settings:FILE_KEEP": (0x303, TOKEN_KEY),

@@ -16,7 +16,7 @@ from vsync.errors import ConfigError
 from vsync.monitoring.extension import FactKind
 from vsync.recovery.ranking import best_of_fact, best_of_state, may_share_cluster
 from vsync.recovery.sources import MEMBER, Found, Source, stored_facts
-from vsync.replicas.offers import Reach
+from vsync.services.states.extents import Extent
 
 #: What becomes of an item.
 KEEP, INSTALL, DELETED, UNDECIDED, INTACT = "keep", "install", "deleted", "undecided", "intact"
@@ -65,15 +65,15 @@ class Plan:
         """False if carrying it out would change nothing."""
         return bool(self.found.losses or self.rows or any(each.action == INSTALL for each in self.states.values()))
 
-    def seen(self, name: str) -> list[Reach]:
+    def seen(self, name: str) -> list[Extent]:
         """Return the copies that members may give up. That of a rejected member is in no file, so it stays."""
         choice = self.states[name]
         copies = [each.states[name] for each in choice.holders if each.kind != MEMBER or each is choice.source]
         places = {each.generation: each.place for each in reversed(copies) if each.place}  # stores know best
         return [
-            (place, each.last_entry)
+            each.extent._replace(generation=place)
             for each in copies
-            if (place := places.get(each.generation)) and each.last_entry is not None
+            if (place := places.get(each.generation)) and each.extent is not None
         ]
 
     def access(self, name: str) -> tuple[int, int, int] | None:

@@ -12,11 +12,10 @@ they include the other copy's.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 
 from vsync.backup.file import FACTS, STATES
 from vsync.recovery.sources import Source
-from vsync.services.states.state import State
 
 
 def best_of_state(name: str, sources: Sequence[Source], with_deletions: bool) -> list[Source]:
@@ -76,29 +75,11 @@ def _covers(source: Source, other: Source, name: str) -> bool:
 
 
 def _reaches(source: Source, other: Source, name: str) -> bool:
-    own, others = source.states[name].last_entry, other.states[name].last_entry
+    own, others = source.states[name].extent, other.states[name].extent
     if not _is_alike(source, other, name) or own is None or others is None:
         return False
-    if name not in source.stored or name not in other.stored:
-        return own >= others
-    state, others_state = source.stored[name], other.stored[name]
-    if source.is_confirmed:  # entries that contradict confirmed ones were never confirmed
-        return own >= others or False in _has_batches(others_state, state)
-    return own >= others and all(_has_batches(state, others_state))
-
-
-def _has_batches(state: State, other: State) -> Iterator[bool | None]:
-    """Yield whether a copy has the last batch of each writer of another one, or ``None`` if that is unknown.
-
-    A writer sends its next batch only after the previous one is confirmed, and a checkpoint has only such batches.
-    """
-    for writer, (serial, index) in other.writers.items():
-        if index <= state.checkpoints[-1].base:
-            continue
-        if (last := state.writers.get(writer)) is None:
-            yield None if index <= state.forgotten else False
-        else:
-            yield last[0] > serial or tuple(last) == (serial, index)
+    # Entries that contradict confirmed ones were never confirmed.
+    return bool(own.includes(others)) or (own.confirmed == own.last and others.includes(own) is False)
 
 
 def _is_alike(source: Source, other: Source, name: str) -> bool:

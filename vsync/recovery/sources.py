@@ -23,13 +23,14 @@ from vsync.monitoring.extension import StoredFacts, load_extension
 from vsync.monitoring.health.stores import outdated
 from vsync.replicas import importing
 from vsync.replicas.admin import list_states
-from vsync.replicas.driver.replica_reports import survey
-from vsync.replicas.link import Place
+from vsync.replicas.driver.replica_reports import survey_with_batches
+from vsync.replicas.link import NOWHERE, Place
 from vsync.replicas.offers import MemberKey
 from vsync.replicas.upload import Contents
 from vsync.runtime.storage.salvage import salvage
 from vsync.runtime.storage.set_aside import FORMER, log_of, set_aside_files
 from vsync.services.states.catalog import Catalog
+from vsync.services.states.extents import Extent
 from vsync.services.states.service import generation_text
 from vsync.services.states.state import LOG, Checkpoint, State
 from vsync.store.copies import NOT_BINDING, Stamp
@@ -59,6 +60,7 @@ class StateCopy(NamedTuple):
     #: Of a member whose state the disks lack. Any user can join such a group, and report any copy.
     is_unchecked: bool = False
     is_resumed: bool = False  #: Its generation has begun with a recovery, an import or ``resume()``.
+    extent: Extent | None = None  #: An export has none. That of a member does not tell the generation.
 
 
 class Age(NamedTuple):
@@ -79,7 +81,6 @@ class Source:
     made: int | None = None  #: seconds since 1970
     notes: list[str] = field(default_factory=list)  #: what it may lack, for people
     is_confirmed: bool = False  #: It is a backup that has no unconfirmed entry.
-    stored: dict[str, State] = field(default_factory=dict)  #: the rows of its ``states``, if it is a store
     states: dict[str, StateCopy] = field(default_factory=dict)
     facts: dict[bytes, bytes] = field(default_factory=dict)  #: only the rows that can be installed
     ages: dict[str, Age] = field(default_factory=dict)  #: by store
@@ -138,7 +139,7 @@ def read_disks(client: Client) -> Found:
     found = Found(Source(DISKS, DISKS), has_facts=FACTS in node.names, is_older=node.is_older)
     if not node.is_older:
         found.catalog = catalog = Catalog(node.store(STATES).rows)
-        found.disks.stored = states = {name: state for name, state in catalog.states.items() if state.exists}
+        states = {name: state for name, state in catalog.states.items() if state.exists}
         found.disks.states = {name: _copy_of(state) for name, state in states.items()}
         found.lost_states = {name for name, state in states.items() if state.doubt}
         doubt = catalog.doubt or next((states[name].doubt for name in sorted(found.lost_states)), "")
@@ -175,7 +176,7 @@ def _check_confirmed(node: NodeCopy, is_lost: bool) -> None:
 def _ask_members(client: Client, status: Status, found: Found) -> None:
     """Only a member that cannot follow its state has a copy that the disks may lack."""
     nodes, members = {row["id"]: row["name"] for row in status["nodes"]}, dict[str, Source]()
-    for row in survey(client.channel, WAIT_S) or ():
+    for row, batches in survey_with_batches(client.channel, WAIT_S) or ():
         name, label = row["group"], f"{nodes.get(row['node'], row['node'])}:{row['pid']}"
         if name in found.disks.states and not found.is_lost(name):
             continue
@@ -186,7 +187,8 @@ def _ask_members(client: Client, status: Status, found: Found) -> None:
             copies = members.setdefault(label, Source(label, MEMBER, notes=[row["name"]])).states
             key = row["node"], row["session"]
             copy = StateCopy(row["generation"], _place_of(row["generation"]), row["applied"], member=key)
-            copy = copy._replace(is_unchecked=name not in found.disks.states)
+            extent = Extent(NOWHERE, row["applied"] or 0, row["applied"] or 0, batches=batches)
+            copy = copy._replace(is_unchecked=name not in found.disks.states, extent=extent)
             copies[name] = max(
                 copies.get(name, copy), copy, key=lambda each: (each.place or (), each.last_entry or 0)
             )
@@ -324,8 +326,8 @@ def _add_facts(source: Source, rows: Mapping[bytes, bytes]) -> None:
 _ReadBlock = Callable[[bytes], bytes | None]
 
 
-def _copy_of(state: State) -> StateCopy:
-    uid, gid, permissions = state.access
+def _copy_of(state: State, is_confirmed: bool = False) -> StateCopy:
+    (uid, gid, permissions), extent = state.access, state.extent()
     return StateCopy(
         generation_text(state),
         state.generation,
@@ -333,18 +335,18 @@ def _copy_of(state: State) -> StateCopy:
         (uid, gid, permissions),
         state.version,
         is_resumed=state.is_resumed,
+        extent=extent._replace(confirmed=extent.last) if is_confirmed else extent,
     )
 
 
 def _add_states(source: Source, catalog: Catalog, read_block: _ReadBlock, is_verified: bool) -> None:
     """The older checkpoint and its log have the same writes as the newer one."""
-    source.stored = catalog.states
     for name, state in catalog.states.items():
         for checkpoint in reversed(state.checkpoints):
             keys = *state.keys_of(checkpoint.upload), *state.keys_of(LOG, checkpoint.base)
             if is_verified or all(read_block(key) is not None for key in keys):
                 contents = partial(_contents, source.label, state, checkpoint, read_block)
-                source.states[name] = _copy_of(state)._replace(contents=contents)
+                source.states[name] = _copy_of(state, source.is_confirmed)._replace(contents=contents)
                 break
 
 

@@ -6,12 +6,13 @@ All else needs ``resume``, because nothing proves that a snapshot file or a memb
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple
 
 from vsync.replicas.importing import Imported, Source, order_of
 from vsync.replicas.link import NOWHERE, Answer, Link, Place, Rank, describe
 from vsync.replicas.offers import ASK, TAKE_OVER, Offers, Reach
+from vsync.services.states.extents import Extent
 from vsync.types.status.replicas import LOSSES
 
 RESUME = "resume"  #: asks the member with the best file to resume
@@ -55,12 +56,21 @@ def is_created_again(known: Place | None, answer: Answer) -> bool:
     return known is not None and _is_gone(known, answer) and answer["exists"] and not answer["lost"]
 
 
-def is_unseen(known: Place | None, own: Reach | None, answer: Answer) -> bool:
-    """True if a loss has ended without anybody having seen a copy that reaches as far as the member's ``own``."""
+def is_unseen(known: Place | None, own: Extent | None, answer: Answer) -> bool:
+    """True if a loss has ended without anybody having seen a copy that includes the member's ``own``."""
     if own is None or own[0] != known or answer.get("seen") is None or not answer["exists"] or answer["lost"]:
         return False
     is_from_before = own[0] != tuple(answer["generation"]) and own[0][0] < answer["whole_since"]
-    return is_from_before and not any(tuple(place) == own[0] and own[1] <= last for place, last in answer["seen"])
+    seen = map(Extent.decode, answer["seen"])
+    return is_from_before and not any(each.generation == own.generation and each.includes(own) for each in seen)
+
+
+def _is_refuted(answer: Answer, copies: Iterable[Extent]) -> bool:
+    """True if the nodes lack a batch of one of these members. Their further entries were then never confirmed."""
+    if "extent" not in answer:  # a node of 0.7.0 does not tell it
+        return False
+    stored = Extent.decode(answer["extent"])
+    return any(each.generation == stored.generation and stored.includes(each) is False for each in copies)
 
 
 def _is_gone(known: Place, answer: Answer) -> bool:
@@ -73,7 +83,7 @@ class Origin:
     def __init__(self, link: Link, source: Source | None) -> None:
         self.offers = Offers(link)
         #: If an operator has chosen this member's copy: the copies that the recovery has seen.
-        self.chosen_among: Sequence[Reach] | None = None
+        self.chosen_among: Sequence[Extent] | None = None
         self._link, self._source = link, source
 
     def forget(self) -> None:
@@ -85,7 +95,7 @@ class Origin:
         """Return the step of a member for which ``is_unseen`` holds. Only a person can choose between the two."""
         return Step(lost=_UNSEEN.format(self._link.group.name) + _KEEPS)
 
-    def decide(self, answer: Answer, known: Place | None, own: Reach | None, resumes: bool) -> Step:
+    def decide(self, answer: Answer, known: Place | None, own: Extent | None, resumes: bool) -> Step:
         """``known``: the generation that the member has followed. ``own``: its copy, if it could save one."""
         source, peers, name = self._source, self._link.peers.values(), self._link.group.name
         if is_created_again(known, answer):  # each has writes that the other lacks, so only a person can choose
@@ -104,21 +114,24 @@ class Origin:
             return self._resume(answer, known, own)
         return Step(lost=_LOST.format(name, LOSSES.get(answer["lost"], _BEHIND if known else _FILE)))
 
-    def _resume(self, answer: Answer, known: Place | None, own: Reach | None) -> Step:
+    def _resume(self, answer: Answer, known: Place | None, own: Extent | None) -> Step:
         """Continue from the newest of the stored state, and the copies and files of all members."""
         link, stored = self._link, stored_reach(answer)
         if missing := self.offers.missing():
             link.tell_others(ASK, missing)
             asked = describe(link.peers[key].process for key in missing)
             return Step(waits=f"it has asked {asked} for a newer copy")
+        if _is_refuted(answer, [*self.offers.copies(), *filter(None, [own])]):
+            stored = stored[0], 0
         offered, holder = self.offers.best() or (stored, None)
         floor = max(tuple(answer["cleared"]), stored[0], offered[0], known or NOWHERE)
         if (step := self._resume_file(answer["cluster"], floor)) is not None:
             return step
-        if holder is not None and offered > max(stored, own or stored):
+        reach = stored if own is None else own[:2]
+        if holder is not None and offered > max(stored, reach):
             link.tell_others(TAKE_OVER, [holder])
             return Step(waits=f"it has asked {describe([link.peers[holder].process])} to store its newer copy")
-        return Step(own=not answer["exists"] or (own is not None and own > stored))
+        return Step(own=not answer["exists"] or reach > stored)
 
     def _resume_file(self, cluster: str, floor: Place) -> Step | None:
         """Return ``None`` if no member has a file that is newer than ``floor``."""

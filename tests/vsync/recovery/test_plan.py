@@ -6,10 +6,13 @@ from vsync.errors import ConfigError
 from vsync.recovery.plan import INSTALL, INTACT, KEEP, UNDECIDED, Wishes, make_plan
 from vsync.recovery.sources import BACKUP, DISKS, MEMBER, Found, Source, StateCopy, stored_facts
 from vsync.services.states.catalog import Catalog
+from vsync.services.states.extents import Extent
 
 
 def source(label, kind, generation, entries):
-    copy = StateCopy(str(generation), (generation, 1, 1), entries)
+    copy = StateCopy(
+        str(generation), (generation, 1, 1), entries, extent=Extent((generation, 1, 1), entries, entries)
+    )
     return Source(label, kind, states={"s": copy}, is_named=kind == BACKUP)
 
 

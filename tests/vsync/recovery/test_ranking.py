@@ -6,6 +6,7 @@ from tests.mutation import fails_with, reverted
 from vsync.recovery import ranking
 from vsync.recovery.ranking import best_of_fact, best_of_state
 from vsync.recovery.sources import Age, Source, StateCopy
+from vsync.services.states.extents import Extent
 from vsync.store.copies import Stamp
 from vsync.types.views import RingId
 
@@ -15,7 +16,11 @@ def source(label, entries=None, generation="g", ring=None, position=1, lineage=1
     age = ring and Age(Stamp(RingId(ring, 1), position), lineage, whole)
     found = Source(label, "", cluster, ages={"states": age, "facts": age} if age else {})
     if entries is not None:
-        found.states, found.facts = {"s": StateCopy(generation, None, entries)}, {b"k": b"%d" % entries}
+        extent = Extent((1, 1, 1), entries, entries)
+        found.states, found.facts = (
+            {"s": StateCopy(generation, None, entries, extent=extent)},
+            {b"k": b"%d" % entries},
+        )
     return found
 
 

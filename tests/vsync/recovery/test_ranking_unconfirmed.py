@@ -11,7 +11,7 @@ from tests.lab.ring.states.episodes import Episodes
 from tests.lab.ring.states.plan import Plan
 from tests.lab.ring.states.world import World
 from tests.mutation import fails_with, reverted
-from vsync.recovery import ranking
+from vsync.services.states.extents import Extent
 
 
 def recover(writers_kept, later_writes):
@@ -40,12 +40,12 @@ def recover(writers_kept, later_writes):
         return world.met
 
 
-@fails_with(reverted(ranking._reaches, "if name not in source.stored or", "if True or"))
+@fails_with(reverted(Extent.includes, "other.last <= self.confirmed", "other.last <= self.last"))
 @pytest.mark.parametrize("later_writes", [1, 3], ids=["fewer entries", "as many"])
 def test_the_backup_is_installed(later_writes):
     assert recover(256, later_writes)["choice judged: install"] == 1
 
 
-@fails_with(reverted(ranking._has_batches, "yield None if", "yield True if"))
+@fails_with(reverted(Extent.includes, "is_known = False", "pass"))
 def test_the_operator_chooses_if_the_disk_has_forgotten_the_writer():
     assert recover(1, 1)["choice left to the operator"] == 1

@@ -9,9 +9,14 @@ from vsync.replicas.importing import Source, exported
 from vsync.replicas.link import NOWHERE, Peer
 from vsync.replicas.offers import ASK, TAKE_OVER
 from vsync.replicas.origin import RESUME, Origin
+from vsync.services.states.extents import Extent
 
 ANSWER = {"exists": False, "lost": "used", "cluster": CLUSTER, "cleared": NOWHERE, "uploading": False}
 STORED = {"exists": True, "generation": (5, 1, 1), "index": 3}
+
+
+def extent(reach):
+    return reach and Extent(*reach, reach[1])
 
 
 class Member:
@@ -22,7 +27,7 @@ class Member:
         self.origin = Origin(self.link, path and Source(path, "s", 0))
 
     def does(self, resumes=False, own=None, **answer):
-        step = self.origin.decide(ANSWER | answer, None, own, resumes)
+        step = self.origin.decide(ANSWER | answer, None, extent(own), resumes)
         return next((field for field, value in step._asdict().items() if value), "stored")
 
     def meets(self, length):
@@ -31,7 +36,7 @@ class Member:
     def hears(self, session, reach):
         self.link.peers[2, session] = Peer(SimpleNamespace(name="", pid=1, node=2), 0, None, makes_offers=True)
         if reach is not ...:
-            self.origin.offers.add((2, session), reach)
+            self.origin.offers.add((2, session), extent(reach))
 
 
 @pytest.fixture

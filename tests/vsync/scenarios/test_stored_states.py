@@ -205,7 +205,7 @@ def lose_newest_writes(operator):
 
 
 @fails_with(
-    reverted(origin.is_unseen, "own[1] <= last", "True"),
+    reverted(origin.is_unseen, "each.includes(own)", "True"),
     reverted(Catalog._with_seen, "stored.get(each, ())", "()"),
 )
 def test_a_member_keeps_its_copy_only_if_that_has_writes_which_the_recovery_has_not_seen(begin):

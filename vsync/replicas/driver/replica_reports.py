@@ -12,9 +12,10 @@ import msgpack
 
 from vsync.client.membership import Membership
 from vsync.errors import RequestFailed
-from vsync.helpers.shapes import COUNT, unpacked
+from vsync.helpers.shapes import COUNT, fits, unpacked
 from vsync.ipc.channel import Channel
 from vsync.replicas.member import Member
+from vsync.services.states.extents import BATCHES, Batch
 from vsync.types.status.replicas import ReplicaRow
 
 _SHAPE = (str, int, str, COUNT, COUNT, ...)
@@ -26,6 +27,7 @@ class _Report(NamedTuple):
     generation: str
     begun: int  #: entries, including one whose callback has not returned
     applied: int
+    batches: tuple[Batch, ...] = ()  #: the last ones, for a recovery. The library of 0.7.0 tells none
 
 
 def answer_surveys(group: Membership, member: Member) -> None:
@@ -33,8 +35,9 @@ def answer_surveys(group: Membership, member: Member) -> None:
 
     def report() -> bytes:
         lengths = member.feed.index, member.applier.index
-        fields = _Report(member.state, member.applier.own_version, member.generation, *lengths)
-        return bytes(msgpack.packb((*fields, (), "")))  # the commands of 0.7.0 demand two more fields
+        batches = () if member.current else tuple(member.feed.batches.copy())
+        fields = member.state, member.applier.own_version, member.generation, *lengths
+        return bytes(msgpack.packb((*fields, (), "", batches)))  # the commands of 0.7.0 demand the empty fields
 
     group._reporter = report
     group._report()
@@ -42,6 +45,12 @@ def answer_surveys(group: Membership, member: Member) -> None:
 
 def survey(channel: Channel, timeout: float) -> list[ReplicaRow] | None:
     """Return all replicas that this user may see, or ``None`` if the daemon refuses to ask them."""
+    found = survey_with_batches(channel, timeout)
+    return None if found is None else [row for row, _ in found]
+
+
+def survey_with_batches(channel: Channel, timeout: float) -> list[tuple[ReplicaRow, tuple[Batch, ...]]] | None:
+    """Like ``survey``, and with the last batches of each replica that cannot follow its state."""
     listed: list[Mapping[str, Any]] = []
     while True:
         try:
@@ -53,16 +62,20 @@ def survey(channel: Channel, timeout: float) -> list[ReplicaRow] | None:
             return [row for _, members in groupby(listed, itemgetter("group")) for row in _rows(list(members))]
 
 
-def _rows(members: Sequence[Mapping[str, Any]]) -> list[ReplicaRow]:
+def _rows(members: Sequence[Mapping[str, Any]]) -> list[tuple[ReplicaRow, tuple[Batch, ...]]]:
     reports = [_decode(member.get("report", b"")) for member in members]
     fresh = [report for member, report in zip(members, reports, strict=True) if report and member["answered"]]
     newest = max((max(each.begun, each.applied) for each in fresh if each.state == "current"), default=None)
-    return [_row(member, report, newest) for member, report in zip(members, reports, strict=True)]
+    return [
+        (_row(member, report, newest), report.batches if report else ())
+        for member, report in zip(members, reports, strict=True)
+    ]
 
 
 def _decode(data: bytes) -> _Report | None:
     with contextlib.suppress(ValueError, TypeError):
-        return _Report(*unpacked(data, _SHAPE)[: len(_Report._fields)])
+        fields = unpacked(data, _SHAPE)
+        return _Report(*fields[:5], *(each for each in fields[7:8] if fits(each, BATCHES)))
     return None
 
 

@@ -4,7 +4,7 @@ It is the second user of ``vsync.store``, with a file and a thread of its own, s
 wait for a large state. The nodes do not look into writes or checkpoints.
 
 * ``catalog`` is what all nodes derive from the ordered ``messages``. It is small, and names the *blocks* that have
-  the bulk of the data.
+  the bulk of the data. After a loss, ``extents`` compares the copies of a state.
 * ``log`` runs it in a view, stores it, and says what is confirmed. ``transfer`` brings a node up to date, and
   ``reads`` finds the newest confirmed position without the ring.
 * ``service`` takes the requests of programs, ``quotas`` refuses those that do not fit, ``limits`` has the

@@ -25,8 +25,9 @@ import msgpack
 from vsync.errors import RequestFailed
 from vsync.helpers.shapes import COUNT, unpacked
 from vsync.services.groups.access import Access
+from vsync.services.states.extents import EXTENT, Extent, furthest
 from vsync.services.states.limits import SharedLimits
-from vsync.services.states.messages import ACCEPT, NOWHERE, PLACE, REACHES, Message, Place
+from vsync.services.states.messages import ACCEPT, NOWHERE, PLACE, Message, Place
 from vsync.services.states.state import LOG, Checkpoint, State
 from vsync.store.blocks import KEY_BYTES, key_of
 
@@ -34,7 +35,6 @@ from vsync.store.blocks import KEY_BYTES, key_of
 TAIL_BYTES = 16 << 10  #: The tail is part of a row that each write replaces, so a longer one becomes a block.
 WRITERS_KEPT = 256
 PASTS_KEPT = 10_000
-SEEN_KEPT = 16  #: generations of one state
 
 KINDS = GLOBAL, STATE, BLOCK, PAST, LIMITS, SEEN = b"g", b"s", b"b", b"p", b"l", b"v"
 #: Reasons for doubt, beside those of ``vsync.store.copies``.
@@ -67,7 +67,7 @@ class Catalog:
         self.rows = {key: row for key, row in rows.items() if key[:1] in KINDS}
         self.states: dict[str, State] = {}
         self.pasts: dict[str, Past] = {}
-        self.seen: dict[str, dict[Place, int]] = {}  #: by name and generation: the last entry
+        self.seen: dict[str, list[Extent]] = {}
         self.whole_since = 0  #: the sequence number of the ring in which the store has begun, or had its last loss
         self.doubt = ""  #: why a name that is not here may still have had a state
         self.limits: SharedLimits | None = None
@@ -95,7 +95,7 @@ class Catalog:
             elif kind == LIMITS:
                 self.limits = SharedLimits.decode(row)
             elif kind == SEEN:
-                self.seen[rest.decode()] = dict(unpacked(row, REACHES))
+                self.seen[rest.decode()] = list(map(Extent.decode, unpacked(row, [EXTENT])))
             elif kind == BLOCK:
                 blocks.append((*unpacked(row, (str, bytes, COUNT)), rest))
             else:
@@ -375,18 +375,15 @@ class Catalog:
         self._set_global(whole_since, "")
         return Change({"had_loss": had_loss}, reset=doubted)
 
-    def _with_seen(self, name: str, copies: Sequence[tuple[Place, int]], kind: int, fields: Any) -> Change:
+    def _with_seen(self, name: str, copies: Sequence[Any], kind: int, fields: Any) -> Change:
         """Apply a message that begins generations. Its sender has seen the stored states, and these copies."""
         names = list(self.states) if kind == ACCEPT else [name]
-        stored = {each: [(state.generation, state.index)] for each in names if (state := self.existing(each))}
+        stored = {each: [state.extent()] for each in names if (state := self.existing(each))}
         change = self._handlers[kind](name, *fields)
         for each in change.reset:
-            seen = dict(self.seen.get(each, {}))
-            for generation, index in (*stored.get(each, ()), *copies):
-                if generation[0] < self.whole_since:
-                    seen[generation] = max(index, seen.get(generation, 0))
-            self.seen[each] = dict(newest := sorted(seen.items())[-SEEN_KEPT:])
-            self._set(SEEN + each.encode(), msgpack.packb(newest))
+            seen = map(Extent.decode, (*self.seen.get(each, ()), *stored.get(each, ()), *copies))
+            self.seen[each] = furthest(copy for copy in seen if copy.generation[0] < self.whole_since)
+            self._set(SEEN + each.encode(), msgpack.packb(self.seen[each]))
         return change
 
     # -- the past of names

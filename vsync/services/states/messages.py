@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 import msgpack
 
 from vsync.helpers.shapes import COUNT, PAIR, either, fits
+from vsync.services.states.extents import EXTENT
 from vsync.services.states.limits import VALUES
 
 #: No installed service may have this tag.
@@ -28,7 +29,6 @@ Place = tuple[int, int, int]  #: the id of a ring, and a position in it
 NOWHERE: Place = (0, 0, 0)
 PLACE = (COUNT, COUNT, COUNT)
 ACCESS = (COUNT, COUNT, range(0o1000))
-REACHES = [(PLACE, COUNT)]  #: copies of a state, each as its generation and its last entry
 
 
 def is_list_of_bytes(value: Any) -> bool:
@@ -52,7 +52,7 @@ _FIELDS = {
     MARKS: ([(str, PLACE)], bool),
     SET_ACCESS: (PLACE, ACCESS),
     SET_LIMITS: (VALUES,),
-    WITH_SEEN: (REACHES, lambda kind: type(kind) is int and kind in (BEGIN, RESUME, ACCEPT, REPLACE), tuple),
+    WITH_SEEN: ([EXTENT], lambda kind: type(kind) is int and kind in (BEGIN, RESUME, ACCEPT, REPLACE), tuple),
     REPLACE: ((PLACE, COUNT), either(None, ACCESS), *_BEGIN),
 }
 _HEAD = (PAIR, COUNT, range(len(_FIELDS)), str, tuple)

@@ -22,6 +22,7 @@ import msgpack
 
 from vsync.helpers.shapes import COUNT, PAIR, fits, unpacked
 from vsync.services.groups.access import Access
+from vsync.services.states.extents import Extent
 from vsync.services.states.messages import ACCESS, NOWHERE, PLACE, Place
 from vsync.store.blocks import size_of
 
@@ -85,6 +86,11 @@ class State:
     def unsaved(self) -> int:
         """The bytes of the writes since its newest checkpoint."""
         return self.logged - self.checkpoints[-1].logged if self.checkpoints else 0
+
+    def extent(self) -> Extent:
+        """Return how far it reaches, if it exists."""
+        batches = tuple((index, writer, serial) for writer, (serial, index) in self.writers.items())
+        return Extent(self.generation, self.index, self.checkpoints[-1].base, self.forgotten, batches)
 
     def keys_of(self, owner: bytes, after: int = -1) -> list[bytes]:
         """Return the keys of an upload's pieces, or of the blocks that have the entries after an index."""

@@ -222,14 +222,6 @@ class _Attempt:
             return {}
         return stored_copies(host.copies[STATES].rows, host.blocks.get, self._world.ledgers)
 
-    def _copies_of_members(self, name: str, chosen: str) -> dict[str, Stored]:
-        """A member reports only its number of entries, so unconfirmed ones can beat it (``docs/disasters.md``)."""
-        copies = {label: states[name] for label, states in self._members.items() if name in states}
-        rival = self._sources.get(chosen, {}).get(name)
-        if rival is None or len(self._world.ledgers[name].confirmed(*rival)) == len(rival.numbers):
-            return copies
-        return {label: copy for label, copy in copies.items() if _are_prefixes([copy, rival])}
-
     def _check(self) -> None:
         world, installed = self._world, self._on_disks()
         for row in self._report["states"]:
@@ -238,7 +230,8 @@ class _Attempt:
                 continue
             sources = self._files if self._is_named(name) else self._sources
             copies = {each: self._sources[each][name] for each in sources if name in self._sources[each]}
-            copies |= {} if self._is_named(name) else self._copies_of_members(name, row["source"])
+            if not self._is_named(name):
+                copies |= {label: states[name] for label, states in self._members.items() if name in states}
             may_be_undecided = self._backups.unconfirmed & {*copies} or not _are_prefixes(copies.values())
             if self._was_undecided or ("--use" in self._options and may_be_undecided):
                 continue

@@ -9,12 +9,14 @@ from vsync.backup.node_copy import NodeCopy
 from vsync.core.core import Core
 from vsync.recovery import ranking
 from vsync.replicas.applier import Applier
+from vsync.replicas.member import Feed
 from vsync.replicas.own_calls import Outbox
 from vsync.runtime.storage import reserve
 from vsync.runtime.storage.store_file import StoreFile
 from vsync.services import snapshots
 from vsync.services.states import log
 from vsync.services.states.catalog import Catalog
+from vsync.services.states.extents import Extent
 from vsync.services.states.log import Log, OwnCopy
 from vsync.services.states.quotas import Quotas
 from vsync.services.states.reads import Reads
@@ -97,5 +99,7 @@ MUTANTS = (
     Mutant("states: a recovery prefers the disks", "STATE-CHOICE",
         (ranking._covers, FIRST, "return source.kind == 'disks'"), needs=episodes("rescue")),
     Mutant("states: a recovery counts the unconfirmed entries of a disk", "STATE-CHOICE",
-        (ranking._has_batches, FIRST, "return"), needs=episodes("rescue")),
+        (Extent.includes, FIRST, "return other.last <= self.last"), needs=episodes("rescue")),
+    Mutant("states: unconfirmed entries beat the copy of a member", "STATE-CHOICE",
+        (Feed._take, "if entry[1]:", "if self.batches.clear():"), is_scripted=True),
 )  # fmt: skip

@@ -196,7 +196,7 @@ class Program:
         members = [
             each.driver.calls.member for each in self.world.programs if each.ledger is self.ledger and each.driver
         ]
-        copies = [(reach, each) for each in members if each.state == "lost" and (reach := each.feed.reach)]
+        copies = [(reach, each) for each in members if each.state == "lost" and (reach := each.feed.extent)]
         if copies and (session := self.dial()) is not None:
             me = self.world.rng.choice(copies)[1].link.group.me
             hint = msgpack.packb((STORE, (me.node, me.session), [reach for reach, _ in copies]))
