@@ -50,6 +50,7 @@ class Program:
         self.session: Connection | None = None
         self.driver: Driver | None = None
         self.is_closing = False
+        self.must_open_again = False  #: A call has said that it keeps its old copy, and follows no other state.
         self.runtime = SimRuntime(self, world.cluster.scheduler)
         self.copy = (
             DictionaryCopy(self.number, self.look)
@@ -164,6 +165,7 @@ class Program:
             self.world.met["answer judged"] += self.world.guarantee.covers(self.era)
         else:
             self.world.guarantee.is_reported |= isinstance(error, StateLost)
+            self.must_open_again = isinstance(error, StateLost) and "keeps its old copy" in str(error)
             self.judge(self._check_error, error)
             if isinstance(error, ResultLost):
                 self.judge(ledger.applied_unseen, self, self.generation, self.copy.numbers, number)

@@ -265,7 +265,9 @@ class World(Stage):
             self.call(program, "read", most and 4 * self.timing.lease)
 
     def do_chores(self, desk: SimNode) -> None:
-        """Decide about a loss that a program has reported."""
+        """Decide about a loss that a program has reported. Stop those that must open the state again."""
+        for program in [each for each in self.programs if each.must_open_again]:
+            program.kill()
         if self.guarantee.is_reported and self._chore not in self.calls:
             self.guarantee.is_reported = False
             if "backups" in self.plan.traits and self.rng.random() < 0.7:
