@@ -111,6 +111,24 @@ def test_a_flipped_bit_costs_one_row(facts):
     assert saved.rows == {key: row for key, row in FACTS.items() if key != b"key 0500"}
 
 
+@pytest.mark.parametrize("has_log", [False, True])
+@pytest.mark.parametrize("offset", [0, 16, 19, 21])
+def test_a_corrupt_header_costs_no_row(facts, offset, has_log):
+    path, rows = facts.with_name("facts.db.unusable"), FACTS
+    with closing(StoreFile(facts.parent, "facts", "c", 1)) as file:
+        if has_log:
+            file.read()
+            write(file, {b"new": b"row"})
+            rows = FACTS | {b"new": b"row"}
+            shutil.copy(f"{facts}-wal", f"{path}-wal")
+        data = bytearray(facts.read_bytes())
+    data[offset] ^= 4
+    path.write_bytes(data)
+    with closing(salvage(path)) as found:
+        assert (found.saved.rows, found.saved.gaps) == (rows, "")
+    assert path.read_bytes() == data
+
+
 def test_corrupt_pages_cost_only_their_rows(facts):
     data, hit = bytearray(facts.read_bytes()), b""
     for key in (b"key 0000", b"key 0300", b"key 0700"):
