@@ -34,7 +34,7 @@ NO_QUOTA = 1 << 62
 ACCEPT = "an operator must check them with vsync recover"
 
 _CAUSES = {
-    DISKS_LOST: "most nodes have lost their stored copies",
+    DISKS_LOST: "too many stored copies are missing or corrupt",
     OVERRIDDEN: "an operator has continued without a majority of the stored copies",
     NOT_BINDING: "they come from a backup, or from a time when a node did not store them",
 }

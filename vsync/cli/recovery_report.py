@@ -79,8 +79,14 @@ def _warnings(facts: list[Report], lost_stores: Container[str]) -> Iterator[str]
                 yield f"the counter {name} will be {chosen}, but is {values[highest]} in {highest}"
     if STATES in lost_stores:
         yield "a state that no source has will begin empty; name each backup or export with --from"
-    if FACTS in lost_stores:
+    if FACTS in lost_stores or any(map(_is_from_file, facts)):
         yield "counters may repeat numbers that no source has seen, unless you raise them with --set-counter"
+
+
+def _is_from_file(row: Report) -> bool:
+    """True for a counter that gets a value from a source. Programs may have counted further since."""
+    values = [each["value"] for each in row["copies"]]
+    return row["kind"] == "counter" and row["action"] == INSTALL and row["value"] in values
 
 
 def _missing_owners(plan: Plan) -> Iterator[str]:

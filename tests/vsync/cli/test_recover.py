@@ -172,6 +172,8 @@ def test_all_disks_are_lost(cluster):
     cluster.stop(1)
     shutil.rmtree("1")
     cluster.start(1)
+    (warning,) = cluster.recover("--from", "cluster.backup", "--all", "--dry-run", "--json").json["warnings"]
+    assert "--set-counter" in warning
     cluster.follow("All disks are lost")
     assert (cluster.text(), cluster.count_on()) == (b"a", 2)
     cluster.write(b"c")
