@@ -7,8 +7,9 @@ from dlm.node.facts import Storing
 from dlm.table.facts import DOUBT, LINEAGE, lineage
 from tests.dlm.disks import COUNTER, DiskStage
 from tests.dlm.raw_sessions import Raw
+from tests.lab.locks.facts.mutants import MUTANTS
 from tests.lab.ring.simulator.host import SESSION
-from tests.mutation import fails_with, reverted
+from tests.mutation import fails_with, named, reverted
 from vsync.services.states.log import Log
 from vsync.store.copies import Copy
 from vsync.store.store import Store
@@ -130,7 +131,7 @@ def test_a_returning_node_keeps_its_facts_after_a_loss_of_only_those():
     assert ([kept(node) for node in stage.cluster], doubts(stage)) == ([[], [], [7]], [False] * 3)
 
 
-@fails_with(reverted(Storing._write, "lineage_of(facts.rows).ring", "0"))
+@fails_with(named(MUTANTS, "a corrupt file of facts is deleted after a loss that the node has missed"))
 def test_a_loss_of_only_the_facts_is_remembered_after_a_restart():
     """A backup from before it is then not replaced, and a corrupt file from before it is not deleted."""
     stage = facts_alone_are_lost()
