@@ -3,8 +3,9 @@
 FACT-OUTDATED, STATE-OUTDATED  Calls raise ``outdated``, ``StateLost`` or ``no_state_dir`` only with a cause.
 
 Most losses must be reported, so the histories still count after them. A loss may be silent only in a *gap*: when an
-operator accepts it, when no disk remembers the cluster, and under the policies that promise nothing. Each gap ends
-an *era*, and the programs then continue with other names.
+operator accepts it, when no disk remembers the cluster, and under the policies that promise nothing. Nodes without
+a state directory that form a quorum still create lockspaces, and forget them when the last of them ends. Each gap
+ends an *era*, and the programs then continue with other names.
 """
 
 from __future__ import annotations
@@ -58,10 +59,11 @@ class Guarantee:
         nodes, node_list = self._cluster.nodes, self._cluster.checkers.quorum.node_list
         if not self._has_lost_copies or node_list is None:
             return
-        if not any(node.may_be_primary for node in nodes.values()):
+        votes = node_list.votes
+        ended = sum(votes.get(node.id, 0) for node in nodes.values() if not node.has_state_dir and not node.up)
+        if 2 * ended > sum(votes.values()) or not any(node.may_be_primary for node in nodes.values()):
             self.era += 1
         with_copy = [n for n in nodes.values() if self.has_copy(n)]
-        votes = node_list.votes
         if 2 * sum(votes.get(node.id, 0) for node in with_copy) <= sum(votes.values()):
             self.cause = "most copies were lost"
         elif self.has_few_voters:
