@@ -193,7 +193,7 @@ class Episodes(Faults):
                 host.corrupt_file(rng.choice(sorted(host.copies)))
                 self.start([host])
             elif how in ("deleted", "rewritten"):
-                world.corrupted.add(host)
+                world.corrupted.update([host] if some else [])  # only a later write would clear it
                 host.rewrite_states(some, how == "deleted")
             host.fails_reads = how == "reads"
             for key in some if how == "bits" else ():
