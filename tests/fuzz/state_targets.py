@@ -117,7 +117,7 @@ def valid_requests():
         "piece": {"number": 1, "data": b"d", "first": False, **upload},
         "seal": {"pieces": 1, "base": 2, **upload},
         "begin": begin | upload,
-        "resume": {"seen": [[generation, 1]]},
+        "resume": {"seen": [[generation, 2, 1, 0, [[2, b"writer", 1]]]]},
         "ls": {"after": ""},
         "delete": {"generation": generation},
         **{verb: {} for verb in ("sync", "discard", "accept_loss", "limits")},
@@ -181,7 +181,7 @@ class StateMessages(Target):
             messages.ACCEPT: (core.states.log.catalog.whole_since,), messages.MARKS: ([("d", place)], True),
             messages.SET_LIMITS: ([("state_mb", 5)],),
             messages.REPLACE: ((place, 2), access, b"u", 1, 0, 0, place, True, True, ""),
-            messages.WITH_SEEN: ([(place, 2)], messages.RESUME, (place, place)),
+            messages.WITH_SEEN: ([(place, 2, 1, 0, [(2, b"writer", 1)])], messages.RESUME, (place, place)),
         }  # fmt: skip
         self.seeds = [
             Message(core.view.id, 1, kind, name, fields[kind]).encode() for kind in fields for name in "dn"
