@@ -163,7 +163,8 @@ class Drills(Plugin):
         return rid
 
     def _elsewhere(self, client: Session) -> SimNode:
-        return self._rng.choice([node for node in self._nodes if node is not client.node])
+        """Return another node, if the cluster has one."""
+        return self._rng.choice([node for node in self._nodes if node is not client.node] or self._nodes)
 
     def _keep_time(self) -> int:
         return self._lockers[self._root.node.id].replica.keep.setting

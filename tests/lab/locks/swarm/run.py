@@ -142,7 +142,8 @@ def _run(cluster: SimCluster, swarm: SwarmPlugin) -> None:
     nemesis.mend()
     cluster.network.options = replace(options.links, loss=0.0)
     _calm_down(cluster, swarm)
-    if drills := draw_drills(swarm.plan):
+    # A full stop can end with a node of the last release, which refuses what drills need.
+    if (drills := draw_drills(swarm.plan)) and not any(node.former for node in cluster.nodes.values()):
         cluster.add(Drills(swarm.plan, swarm.lockers, drills))
         _calm_down(cluster, swarm)
     for plugin in cluster.plugins:
