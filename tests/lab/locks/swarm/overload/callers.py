@@ -6,6 +6,7 @@ UNSENT  A request whose call has ended is not sent any more, and a try that was 
 from __future__ import annotations
 
 import itertools
+import math
 from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial
@@ -35,12 +36,15 @@ class Greedy:
         self.program = program
         self.calls = 0  #: in progress
         self.waiters = 0  #: that have begun
-        self.grants: list[int] = []  #: their times. A waiter counts when it is sent, as the holder stays
+        #: Their times. A request for ``HOT`` or ``TAKEN`` counts when it is sent, because that holder stays.
+        self.grants: list[int] = []
         self.release_began: int | None = None  #: that of its first lock, until the node has confirmed it
         self._first: AsyncHandle | None = None
         self._has_window = has_window
-        if not has_window:  # with unlimited patience, its tries would be repeated faster than the node reads them
-            program.client._connection.patience = program.client._connection.patience or 0
+        # With unlimited patience, its tries would be repeated faster than the node reads them. A real client that
+        # repeats calls always has a window.
+        if not has_window and program.client._connection.patience in (None, math.inf):
+            program.client._connection.patience = 0
         self._world, self._clock = program.world, program.process.scheduler
         self._numbers = itertools.count()
         self._arrived: set[bytes] = set()  # at the node's socket
@@ -78,7 +82,7 @@ class Greedy:
         """A request for new locks has reached the node's socket. Raises ``Violation``."""
         for name in [args["name"]] if "name" in args else [row[0] for row in args["locks"]]:
             self._arrived.add(name)
-            if name == HOT:
+            if name in (HOT, TAKEN):
                 self.grants.append(self._clock.now)
             if self._clock.now > self._ended.get(name, self._clock.now) + self.program.way:
                 raise Violation("UNSENT", f"{self.program} has sent the request for {name!r} after its call ended")
