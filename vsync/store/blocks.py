@@ -72,6 +72,8 @@ class Blocks:
         self._mended: set[bytes] = set()  # no longer absent after the write that is under way
         self._cache: OrderedDict[bytes, bytes] = OrderedDict()
         self._cached_bytes = 0
+        #: These were ``wanted``, and stay until a program asks again. The cache could drop them each time before.
+        self._uncollected: dict[bytes, bytes] = {}
         self._readers: dict[bytes, list[Callable[[bytes | None], None]]] = {}
 
     # -- what the service needs
@@ -83,6 +85,7 @@ class Blocks:
             self._take_unwritten(key)
         lacking = [key for key in keys if key not in self.unwritten and not self._is_readable(key)]
         self.missing, self.damaged, self.wanted = OrderedDict(), OrderedDict(), OrderedDict()
+        self._uncollected.clear()
         self._on_disk.difference_update(lacking)
         (self.damaged if are_stored else self.missing).update(dict.fromkeys(lacking))
         self.absent.update(self.damaged)
@@ -102,6 +105,7 @@ class Blocks:
     def remove(self, key: bytes) -> None:
         """The service no longer needs a block."""
         self.wanted.pop(key, None)
+        self._uncollected.pop(key, None)
         self.missing.pop(key, None)
         self.damaged.pop(key, None)
         if key in self.unwritten:
@@ -167,6 +171,9 @@ class Blocks:
 
     def get(self, key: bytes, done: Callable[[bytes | None], None]) -> None:
         """Call ``done`` with a block, now or later, or with ``None`` if this node does not have it."""
+        if key in self._uncollected:
+            done(self._uncollected.pop(key))
+            return
         for place in self.unwritten, self._writing, self._cache:
             if key in place:
                 done(place[key])
@@ -217,7 +224,8 @@ class Blocks:
         return key in self._on_disk and key not in self._unneeded and not is_elsewhere
 
     def _remember(self, key: bytes, data: bytes) -> None:
-        self.wanted.pop(key, None)
+        if self.wanted.pop(key, None) is not None:
+            self._uncollected[key] = data
         self._cached_bytes += len(data) - len(self._cache.pop(key, b""))
         self._cache[key] = data
         while self._cached_bytes > CACHE_BYTES and len(self._cache) > 1 and self._read is not None:

@@ -71,3 +71,16 @@ def test_a_damaged_block_that_no_stored_row_names_yet_keeps_the_disk_damaged():
     blocks.take_changes(lambda key: False)
     blocks.written()
     assert blocks.absent == {key}
+
+
+def test_a_block_that_was_fetched_for_a_program_stays_until_it_asks_again(monkeypatch):
+    """Programs ask only now and then. Without this, the blocks of several would displace each other forever."""
+    monkeypatch.setattr("vsync.store.blocks.CACHE_BYTES", 0)
+    fetched = {key_of((8, 1, position), data): data for position, data in enumerate([b"one", b"two", b"three"])}
+    blocks, got = Blocks((), lambda key: None), []
+    for key, data in fetched.items():
+        blocks.wanted[key] = 0
+        blocks.was_fetched(key, data, may_store=False)
+    for key in [*fetched, *fetched]:
+        blocks.get(key, got.append)
+    assert got == [b"one", b"two", b"three", None, None, b"three"]
