@@ -46,7 +46,8 @@ _BY_HAND = {
     "copy_incomplete": (
         "wait",
         "replace no other disk until {nodes} has fetched them; if no node has them, export all states, and import "
-        "again those that are damaged (vsync states import --replace), but delete one that cannot be exported",
+        "again those that are damaged (vsync states import --replace), but delete one that cannot be exported; "
+        "if all states wait, see Failing disks in docs/state-directory.md",
     ),
     "copy_not_written": ("repair_disk", "free space on that disk, or repair it (dmesg on {nodes})"),
     "copy_set_aside": (

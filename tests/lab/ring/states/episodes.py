@@ -19,6 +19,7 @@ from tests.lab.ring.states.hoard import BUDGETS, WAYS, Hoard
 from tests.lab.ring.states.plan import REPLICA
 from tests.lab.ring.states.program import Call, Program
 from tests.lab.ring.states.world import World
+from vsync.services.states.catalog import BLOCK
 from vsync.store.blocks import PLENTY, RESERVE_BYTES
 from vsync.store.copies import EMPTY
 
@@ -27,6 +28,7 @@ class Episodes(Faults):
     """Each public method without arguments is an episode of ``plan.EPISODES``."""
 
     world: World
+    _stuck_for = 0  #: leases, because of a block that no disk has
 
     @property
     def _recovery(self) -> float:
@@ -47,6 +49,28 @@ class Episodes(Faults):
         super().repair(hosts := list(hosts))
         for host in hosts:
             self.world.set_room(host, PLENTY)
+
+    def help_out(self) -> None:
+        """Where views may have few voters, the nodes cannot always prove that a lost block was never confirmed.
+
+        The manual then lets the operator give up the damaged copy, which ends in a reported loss.
+        """
+        super().help_out()
+        hosts = self.hosts
+        damaged = [each for each in hosts if self._is_last_with_a_lost_block(each)]
+        is_stuck = self.guarantee.has_few_voters and damaged and all(each.up for each in hosts)
+        self._stuck_for = self._stuck_for + 1 if is_stuck else 0
+        if self._stuck_for >= 10:
+            self.world.say(f"the operator sets the file of node {damaged[0].id} aside")
+            self.world.met["a damaged copy is given up"] += 1
+            self.kill(damaged[:1])
+            damaged[0].corrupt_file(self.world.store)
+            self.guarantee.copy_lost()
+            self.start(damaged[:1])
+
+    def _is_last_with_a_lost_block(self, host: SimNode) -> bool:
+        rows = host.copies[self.world.store].rows if host in self.world.corrupted else {}
+        return any(all(key[1:] not in each.blocks for each in self.hosts) for key in rows if key[:1] == BLOCK)
 
     def fill(self) -> None:
         """Other files fill some disks."""
