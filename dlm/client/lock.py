@@ -38,6 +38,8 @@ class Lock(NamedLock[Held], BlockingLock[Held]):
     contenders = blocking(NamedLock._contenders)
 
     def _enter(self, claims: Claims) -> Held:
+        if self._acquirers is not None:
+            self._add_acquirer()
         timeout = self.timeout
         if timeout is not self._checked_timeout:
             timeout = checked_timeout(timeout)

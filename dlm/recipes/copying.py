@@ -21,6 +21,7 @@ class Portable(Copyable):
     def __getstate__(self) -> dict[str, Any]:
         state = dict(vars(self))
         state.pop("_entries", None)  # the blocks that have been entered
+        state.pop("_acquirers", None)
         if "_acquired" in state:
             state["_acquired"] = {}
         return state

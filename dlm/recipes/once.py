@@ -9,15 +9,13 @@ An at-most-once job writes the record before it starts, marked as unfinished, an
 
 from __future__ import annotations
 
-import functools
 import inspect
 import logging
 import os
 import time
 from collections.abc import Awaitable, Callable
 from datetime import timedelta
-from types import FunctionType, MethodType
-from typing import Any, TypeVar, cast
+from typing import Any, TypeVar
 
 from dlm.client.session import inspection
 from dlm.client.session.deadline import GRACE_S, TRY_PATIENCE_S, Deadline, Keep, Timeout
@@ -28,6 +26,7 @@ from dlm.client.session.lock_client import LockClient
 from dlm.errors import DLMError, InvalidRequest, LockTimeout, PermissionDenied
 from dlm.recipes import pins
 from dlm.recipes.deferred_bodies import body_in, discard, exhaust, is_deferred, result_of, wrapped_code
+from dlm.recipes.eager import intercepted
 from dlm.recipes.pins import write_and_release
 from dlm.types.locks import Flag, Mode
 from dlm.types.names import name_bytes, name_text
@@ -226,35 +225,19 @@ async def _gets_pinned(client: LockClient[Any], name: bytes) -> bool:
     return True
 
 
-class _JobRequired(functools.partial[Any]):
-    """A method that checks for its job when it is called, even if it is a coroutine function.
-
-    It is a ``partial``, because ``inspect.iscoroutinefunction`` looks through one. Schedulers rely on that function
-    to decide whether they await a call.
-    """
-
-    # ``unittest.mock`` drops ``self`` from the signature of a method only if the class has a function there.
-    __class__ = FunctionType  # type: ignore[assignment]
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self.func, name)  # the other attributes of a function, such as ``__code__``
-
-    def __get__(self, client: object, owner: type | None = None) -> Any:
-        return self.func if client is None else MethodType(self, client)
-
-    def __call__(self, client: object, /, *args: Any, **kwargs: Any) -> Any:
-        if len(args) <= len(("name", "period")) and "job" not in kwargs:
-            raise TypeError(
-                "once_per() needs a job, and is neither a decorator nor a context manager: "
-                "call locks.once_per(name, period, job), where job is a function that takes the lock's handle"
-            )
-        return self.func(client, *args, **kwargs)
+def _call_with_job(method: Callable[..., Any], client: object, /, *args: Any, **kwargs: Any) -> Any:
+    if len(args) <= len(("name", "period")) and "job" not in kwargs:
+        raise TypeError(
+            "once_per() needs a job, and is neither a decorator nor a context manager: "
+            "call locks.once_per(name, period, job), where job is a function that takes the lock's handle"
+        )
+    return method(client, *args, **kwargs)
 
 
 def requiring_job(method: F) -> F:
     """Return the method ``once_per`` of a client, which names the right form if it is used as a decorator."""
     method.__name__ = "once_per"  # pickle finds a bound method by this name
-    return cast(F, functools.update_wrapper(_JobRequired(method), method))
+    return intercepted(method, _call_with_job)
 
 
 async def once_per(

@@ -16,6 +16,7 @@ from dlm.client.session.deadline import Deadline
 from dlm.client.session.held import Held
 from dlm.client.session.owners.surroundings import running_generator
 from dlm.errors import LockLost, NotConnected
+from dlm.recipes.acquirers import Acquirers, acquirer
 from dlm.tooz_driver.backend import Backend, log, translated
 from dlm.tooz_driver.encoding import lock_name
 from dlm.tooz_driver.hub import Hub, at_hub, caller
@@ -34,7 +35,10 @@ class _Hold(NamedTuple):
 
 
 class VsyncLock(locking.Lock):
-    """EX, or PR if it is shared. A thread means its own latest hold, and without one the oldest of the others."""
+    """EX, or PR if it is shared. A thread means its own latest hold, and without one the oldest of the others.
+
+    Only a caller that has never tried to acquire the lock can release that of another.
+    """
 
     def __init__(self, name: bytes, backend: Callable[[], Backend], hub: Hub) -> None:
         super().__init__(name)
@@ -47,11 +51,13 @@ class VsyncLock(locking.Lock):
     def _reset(self) -> None:
         self._mutex = threading.RLock()
         self._holds: list[_Hold] = []
+        self._acquirers = Acquirers()
         self._doubted: WeakSet[Held] = WeakSet()  #: ``is_still_owner`` has been false, so the work may have stopped
 
     @at_hub
     def acquire(self, blocking: bool | float = True, shared: bool = False, timeout: float | None = None) -> bool:
         """Return whether the lock was granted in time. A number for ``blocking`` is the time-out."""
+        self._acquirers.add(acquirer())
         waits, timeout = utils.convert_blocking(blocking, timeout)
         deadline = Deadline((timeout and max(timeout, 0)) if waits else 0)
         backend = self._backend()
@@ -83,7 +89,7 @@ class VsyncLock(locking.Lock):
     @at_hub
     def release(self) -> bool:
         """Return False if it was not acquired, if others may have had it, or if ``is_still_owner`` was false."""
-        hold, valid = self._end(self._meant)
+        hold, valid = self._end(self._own if acquirer() in self._acquirers else self._meant)
         return hold is not None and valid and hold.held not in self._doubted
 
     @at_hub

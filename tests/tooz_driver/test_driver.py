@@ -156,6 +156,17 @@ def test_a_loss_is_logged_and_its_block_raises(at, caplog):
         until(lambda: "(broken)" in caplog.text)
 
 
+def test_a_release_too_many_leaves_the_lock_of_another_thread(at, thread):
+    lock = at("a").get_lock(b"x")
+    for _ in range(3):
+        assert thread.submit(lock.acquire).result()
+        assert not lock.acquire(blocking=False)
+        assert not lock.release()
+        assert thread.submit(lock.release).result()
+        assert lock.acquire()
+        assert lock.release()
+
+
 def test_stop_frees_locks_and_ends_waits(at, locks, thread):
     a = at("a")
     assert a.get_lock(b"x").acquire()

@@ -17,7 +17,7 @@ import threading
 from collections.abc import Callable, Sized
 from contextvars import Context
 from importlib import import_module
-from types import BuiltinFunctionType, CodeType
+from types import BuiltinFunctionType, CodeType, FrameType
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
@@ -28,7 +28,7 @@ __all__ = [
     "LOOKUP_HELPERS", "LOOP_GETTER", "THREAD_CONTEXT", "GeneratorManager", "NativeRLock", "actions_of",
     "call_after_joining_threads", "from_c", "get_frame", "has_gil", "has_tls_state",
     "loop_or_none", "plain_signal", "referenced_context", "running_code", "sha256", "starting_threads",
-    "tls_write_of", "without_truststore",
+    "tls_write_of", "without_truststore", "work_item_of",
 ]  # fmt: skip
 
 # Why: only the stack tells which statement, generator or job is calling. ``inspect.currentframe`` costs a call.
@@ -223,3 +223,14 @@ else:
             from _sha256 import sha256
         except ImportError:
             from hashlib import sha256
+
+
+# Why: the jobs in a thread of ``ThreadPoolExecutor`` share a context, and a frame has no weak references. Only the
+# pool's own object for a job tells one from the next without keeping its variables alive.
+# If it breaks: a second ``release()`` in one job can free the lock of another caller.
+def work_item_of(job: FrameType) -> object:
+    """Return the object for which ``ThreadPoolExecutor`` has called this frame, or ``None``."""
+    frame = job.f_back
+    while frame is not None and frame.f_code.co_qualname != "_WorkItem.run":
+        frame = frame.f_back
+    return None if frame is None else frame.f_locals.get("self")

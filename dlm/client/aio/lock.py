@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, Any, Generic, Literal, Self, TypeVar, overload
 
 from dlm.client.aio.cancel import CancelOnLost, raise_loss
@@ -13,7 +13,9 @@ from dlm.client.lock import LockAllBase
 from dlm.client.session.deadline import Timeout
 from dlm.client.session.flows import Claims, Flow, async_call
 from dlm.client.session.owners.callers import Caller
+from dlm.client.session.owners.surroundings import running_task
 from dlm.client.session.with_blocks import Entry, expect_entry, pop_entry, take_expectation
+from dlm.recipes.eager import intercepted
 from dlm.recipes.lock_object import LockObject, NamedLock
 from dlm.recipes.reentrant import ReentrantBase
 from vsync.client.statements import ForTasks
@@ -95,6 +97,24 @@ class AsyncBlock(ForTasks, ABC, Generic[T]):
             raise_loss(lost, ours, error)
 
 
+def _for_calling_task(method: Callable[..., Flow[Any]], lock: LockObject[Any], /, *args: Any, **kwargs: Any) -> Any:
+    """Give an acquisition to the task that calls ``acquire``, even if another one runs it.
+
+    In Python 3.11, ``asyncio.wait_for`` makes a task for the call, and may cancel it before its first step.
+    """
+    if running_task() is None:
+        return method(lock, *args, **kwargs)
+    reference, caller = lock._add_acquirer(), Caller()
+
+    async def acquire() -> Any:
+        held = await method(lock, *args, **kwargs)
+        if (note := lock._acquired.get(id(held))) is not None and note.is_handed_over:
+            note.acquirer, note.caller = reference, caller
+        return held
+
+    return acquire()
+
+
 class AsyncLockObject(LockObject[A], AsyncBlock[A]):
     """The methods of a lock object for tasks. ``cancel_on_lost`` applies only to ``async with``."""
 
@@ -107,13 +127,17 @@ class AsyncLockObject(LockObject[A], AsyncBlock[A]):
         async def acquire(self, blocking: bool = True, timeout: Timeout = ...) -> A | None: ...
 
     else:
-        acquire = async_call(LockObject._acquire)
+        acquire = intercepted(async_call(LockObject._acquire), _for_calling_task)
 
     def release(self) -> Awaitable[None]:
         """Undo one call of ``acquire()``. This takes effect immediately, so awaiting the result is optional.
 
+        The rules of :meth:`dlm.Lock.release` apply. Under ``asyncio.wait_for``, an acquisition belongs to the task
+        that has called ``acquire()``.
+
         Raises:
-            ~dlm.NotHeld: There is no matching call of ``acquire()``.
+            ~dlm.NotHeld: This task's last acquisition has failed or is already released, or nobody has acquired the
+                lock.
             ~dlm.InvalidRequest: This task has not acquired the lock, and several others have.
             ~dlm.LockLost: The lock was lost or suspended, or the program has seen it invalid and ``wait_valid`` has
                 not succeeded since.
@@ -139,6 +163,8 @@ class AsyncLockObject(LockObject[A], AsyncBlock[A]):
         return await self._locked()
 
     def _enter(self, claims: Claims) -> Flow[A]:
+        if self._acquirers is not None:
+            self._add_acquirer()
         return self._take(claims, self.timeout)
 
 

@@ -5,8 +5,8 @@ thread and greenlet, and it is the holder's task or a call for which the holder 
 of the holder's context proves nothing, because tasks and jobs that the holder starts have one too.
 
 **Release.** A release ends the caller's own acquisition (``own_acquisition``). Without one, it may end somebody
-else's if there is no choice (``only_acquisition``). Otherwise it raises an error, because a wrong guess would let a
-second holder in.
+else's if there is no choice (``only_acquisition``), and if it never acquires (``dlm/recipes/acquirers.py``).
+Otherwise it raises an error, because a wrong guess would let a second holder in.
 """
 
 from __future__ import annotations

@@ -576,24 +576,6 @@ def test_a_lock_that_was_acquired_under_wait_for_is_released_without_a_warning(t
     assert not [record for record in caplog.records if name in record.getMessage()]
 
 
-def test_a_failed_acquire_protects_the_holder_only_from_the_task_in_which_it_failed(three, name):
-    async def fail_and_release(lock, call):
-        with pytest.raises(dlm.LockTimeout):
-            await call(lock.acquire(timeout=0))
-        await lock.release()
-
-    async def main(client):
-        lock = client.lock(name)
-        held = await lock.acquire()
-        with pytest.raises(dlm.NotHeld):
-            await in_task(fail_and_release(lock, lambda directly: directly))
-        assert held.valid
-        await in_task(fail_and_release(lock, in_task))  # what wait_for does in Python 3.11
-        assert held.released
-
-    with_async_client(three, main)
-
-
 def test_a_dispatcher_is_told_when_reentry_is_safe_and_can_wait_with_a_semaphore(three, name):
     client = three.client("a")
     with client.acquire(name), pytest.raises(dlm.Deadlock, match=r"Only if .* nested inside .* reentrant=True"):

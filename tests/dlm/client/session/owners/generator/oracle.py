@@ -5,6 +5,7 @@ gets a long timeout, and one that must be refused gets none.
 """
 
 import math
+from contextlib import contextmanager
 
 import dlm
 
@@ -12,7 +13,7 @@ __all__ = ["HANG_S", "Cancelled", "Hold", "Resource"]
 
 HANG_S = 30
 PERMITS = 2
-_RELEASED_BY_OBJECT = ("acquire", "acquire in contextmanager", "acquire elsewhere")
+_RELEASED_BY_OBJECT = ("acquire", "acquire in contextmanager", "acquire elsewhere", "acquire and slip")
 
 
 class Cancelled(BaseException):
@@ -121,13 +122,30 @@ class Hold:
             self.resource.holds.append(self)
         self.state = "inside"
 
+    def has_left(self):
+        """Judge the release now, because the request pauses before it exits this context."""
+        self._judge_release(None)
+        self.resource.holds.remove(self)
+        self.state = "left"
+
+    @contextmanager
+    def slip(self):
+        """Judge a ``release`` after the request's own acquisition has failed or was released."""
+        try:
+            yield
+        except dlm.NotHeld:
+            return
+        except dlm.DLMError:
+            pass
+        self.require(False, "foreign release", "has not got NotHeld for a release too many")
+
     def __exit__(self, kind, error, trace):
         refusal = error if isinstance(error, dlm.DLMError) else None
         if self.state == "leaving":
             self._judge_release(refusal)
         elif refusal is not None:
             self.require(isinstance(refusal, self.refusals), "needless refusal", f"could not enter: {refusal!r}")
-        else:
+        elif self.state != "left":
             self.require(error is not None or self.was_skipped, "needless refusal", "did not enter")
         if self in self.resource.holds:
             self.resource.holds.remove(self)

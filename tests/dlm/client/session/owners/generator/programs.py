@@ -53,6 +53,21 @@ finally:
     "contextmanager": "{async}with {a}entered(hold.lock) as held:\n    BODY",
     "acquire in contextmanager": "{async}with {a}acquired(hold.lock) as held:\n    BODY",
     "acquire": "held = {await}hold.lock.acquire()\ntry:\n    BODY\nfinally:\n    {await}hold.lock.release()",
+    "acquire and slip": """\
+try:
+    held = {await}{bounded}(hold.lock.acquire())
+except dlm.DLMError:
+    with hold.slip():
+        {await}hold.lock.release()
+    raise
+try:
+    BODY
+finally:
+    {await}hold.lock.release()
+hold.has_left()
+{pause}
+with hold.slip():
+    {await}hold.lock.release()""",
     "acquire elsewhere": """\
 held = {elsewhere}(hold.lock.acquire)
 try:
@@ -75,7 +90,7 @@ finally:
 _OF_BLOCKS = ("with", "exit stack", "moved exit stack", "contextmanager")
 _OF_ALL_LOCKS = (*_OF_BLOCKS, "acquire in contextmanager", "acquire", "synchronized")
 STYLES_OF = {
-    **dict.fromkeys(LOCKS, (*_OF_ALL_LOCKS, "handle", *["acquire elsewhere"] * 4)),
+    **dict.fromkeys(LOCKS, (*_OF_ALL_LOCKS, "handle", *["acquire elsewhere"] * 4, *["acquire and slip"] * 3)),
     **dict.fromkeys(REENTRANT_LOCKS, _OF_ALL_LOCKS),
     "semaphore": (*_OF_BLOCKS, "handle"),
     "election": ("handle", "loop"),
@@ -164,6 +179,10 @@ class _Composer:
             return ["pass"]
         resource = self.rng.choice(usable)
         style = self.rng.choice(STYLES_OF[resource.kind])
+        if style == "acquire and slip" and (scope.depth or scope.form not in ("function", "coroutine")):
+            style = (
+                "acquire"  # an inner slip releases the outer hold, and each step of a generator is a caller
+            )
         inner = replace(scope, depth=scope.depth + 1)
         if style == "synchronized":
             form = "coroutine" if resource.is_async else "function"
@@ -186,6 +205,8 @@ class _Composer:
         return {
             **(_ASYNC_WORDS if resource.is_async else _BLOCKING_WORDS),
             "elsewhere": "await in_task" if resource.is_async else self.rng.choice(elsewhere),
+            "bounded": self.rng.choice(("", "under_wait_for")) if resource.is_async else "",
+            "pause": PAUSES.get(scope.form),
             "acquire": "campaign" if resource.kind == "election" else "acquire",
             "moved": self.new_name("moved"),
             "function": self.new_name("decorated"),

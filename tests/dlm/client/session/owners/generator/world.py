@@ -231,6 +231,10 @@ async def in_task(function):
     return await asyncio.create_task(call())
 
 
+def under_wait_for(call):
+    return asyncio.wait_for(call, 2 * HANG_S)
+
+
 def in_new_event_loop(function):
     async def call():
         function()
@@ -248,6 +252,6 @@ _LIBRARY = {
     each.__name__: each
     for each in (
         asyncio, AsyncExitStack, Context, ExitStack, acquired, async_acquired, async_entered, copy_context, entered,
-        in_greenlet, in_new_event_loop, in_task, run_by,
+        in_greenlet, in_new_event_loop, in_task, run_by, dlm, under_wait_for,
     )
 }  # fmt: skip
