@@ -141,6 +141,11 @@ async def result_of(result: Any, awaits: bool) -> object:
     return result
 
 
+def is_lazy_iterator(result: object, function: Callable[..., object]) -> bool:
+    """True for the results that ``once_per`` exhausts."""
+    return issubclass(type(result), Iterator | AsyncIterator) and is_deferred(result, function)
+
+
 async def exhaust(result: Any, awaits: bool) -> None:
     """Run the work in a lazy result. ``map`` does it only now, and ``Executor.map`` raises its failures now."""
     if awaits and _waits_for_pool(result):  # it would block the event loop, which its work may need

@@ -3,14 +3,17 @@
 import asyncio
 import contextlib
 import functools
+import gc
 import inspect
+import io
 import itertools
 import os
+import sqlite3
+import time
 from concurrent.futures import Future, ThreadPoolExecutor
 
 import pytest
 
-from dlm.recipes.deferred_bodies import discard
 from dlm.testing.clusters import MemoryCluster
 from tests.in_loop import in_loop
 
@@ -140,8 +143,6 @@ FINISHED = {
     "asyncio.run": then(asyncio.run, coroutine),
     "list": then(list, generator),
     "iterator over a list": then(lambda items: iter(list(items)), generator),
-    "expression over a list": then(lambda items: (each for each in list(items)), generator),
-    "expression over a result": then(lambda result: (each for each in [result]), plain),
     "inside a context manager": contextlib.contextmanager(replay)([1])(plain),
     "open file": then(lambda _: contextlib.nullcontext(), plain),
 }
@@ -170,10 +171,11 @@ def test_a_blocking_client_refuses_a_body_that_runs_later(locks, function):
 
 
 @each_of(GENERATORS | COROUTINES)
-def test_synchronized_warns_of_a_body_that_may_belong_to_another_function(locks, function, caplog):
+def test_synchronized_refuses_a_body_behind_any_decorator(locks, function):
     for hide in OPAQUE:
-        discard(locks.synchronized("x")(hide(function))())
-    assert len(warnings_in(caplog)) == len(OPAQUE)
+        with pytest.raises(TypeError, match="after its lock"):
+            locks.synchronized("x")(hide(function))()
+    assert seen == []
 
 
 def test_an_at_most_once_job_that_may_have_done_work_is_not_repeated(locks):
@@ -207,11 +209,12 @@ def test_a_coroutine_of_the_standard_library_is_refused(locks):
 
 
 @each_of(ITERATORS)
-def test_an_iterator_that_may_hide_the_body_is_reported(locks, function, caplog):
-    hidden = functools.wraps(generator)(then(function, generator))
-    locks.synchronized("x")(hidden)()
+def test_an_iterator_that_may_hide_the_body_is_refused_or_exhausted(locks, function):
+    for hidden in functools.wraps(generator)(then(function, generator)), then(function, generator):
+        with pytest.raises(TypeError):
+            locks.synchronized("x")(hidden)()
     assert locks.once_per("x", YEAR, hidden)
-    assert len(warnings_in(caplog)) == 1
+    assert seen == [True]
 
 
 class Awaitable:
@@ -236,16 +239,10 @@ def test_an_object_that_may_hide_the_body_is_reported(locks, function, caplog):
     assert len(warnings_in(caplog)) == 1
 
 
-@each_of(ITERATORS)
-def test_an_iterator_under_a_decorator_without_wraps_is_reported(locks, function, caplog):
-    locks.synchronized("x")(then(function, generator))()
-    assert len(warnings_in(caplog)) == 1
-
-
 @in_loop
-async def test_a_task_under_a_decorator_without_wraps_is_reported(locks, caplog):
-    await locks.synchronized("x")(then(asyncio.create_task, coroutine))()
-    assert len(warnings_in(caplog)) == 1
+async def test_a_blocking_client_refuses_a_task(locks):
+    with pytest.raises(TypeError, match=r"dlm\.AsyncClient"):
+        locks.synchronized("x")(then(asyncio.create_task, coroutine))()
 
 
 def test_synchronized_on_a_class_is_refused(locks):
@@ -319,59 +316,93 @@ def test_a_generator_that_a_decorator_has_only_started_is_refused(locks):
         locks.synchronized("x")(functools.wraps(generator)(then(primed, generator)))()
 
 
-@in_loop
-async def test_a_body_that_a_decorator_has_made_a_task_is_reported(locks, caplog):
-    await locks.synchronized("x")(functools.wraps(coroutine)(then(asyncio.create_task, coroutine)))()
-    assert len(warnings_in(caplog)) == 1
+def returning(make):
+    async def function():
+        return make()
+
+    return function
+
+
+def slowly():
+    time.sleep(0.02)  # long enough for a release that does not wait
+    plain()
+    return "done"
 
 
 @in_loop
-async def test_a_function_may_return_a_future_of_other_work(cluster, locks, caplog):
-    async def start_task():
-        return asyncio.create_task(asyncio.sleep(0, "done"))
+async def test_synchronized_waits_for_a_returned_future(cluster, locks):
+    with ThreadPoolExecutor(2) as pool:
+        assert locks.synchronized("x")(lambda: pool.submit(slowly))().result(0) == "done"
+        assert locks.synchronized("x")(lambda: pool.submit(pool.submit, slowly))().result(0).done()
+        async with cluster.async_client() as client:
+            for start in (lambda: pool.submit(slowly), lambda: asyncio.create_task(asyncio.to_thread(slowly))):
+                future = await client.synchronized("x")(returning(start))()
+                assert future.done()
+                assert future.result() == "done"
+    assert seen == [True] * 4
 
-    def promise():
-        return Future()
+
+@in_loop
+async def test_the_failure_of_a_returned_future_stays_in_it(cluster, locks, caplog):
+    cancelled = Future()
+    cancelled.cancel()
+    assert locks.synchronized("x")(lambda: cancelled)() is cancelled
+    with ThreadPoolExecutor(1) as pool:
+        fail = functools.partial(pool.submit, lambda: slowly() / 0)
+        assert isinstance(locks.synchronized("x")(fail)().exception(0), TypeError)
+        async with cluster.async_client() as client:
+            assert isinstance((await client.synchronized("x")(returning(fail))()).exception(0), TypeError)
+    gc.collect(0)
+    assert not caplog.records
+
+
+@in_loop
+async def test_a_cancelled_call_holds_its_lock_until_the_returned_task_has_stopped(cluster, locks):
+    has_started = asyncio.Event()
+
+    async def work():
+        try:
+            has_started.set()
+            await asyncio.Future()
+        finally:
+            await asyncio.to_thread(slowly)
 
     async with cluster.async_client() as client:
-        assert await (await client.synchronized("x")(start_task)()) == "done"
-    assert not locks.synchronized("x")(promise)().done()
-    assert not [each for each in caplog.records if each.name == "dlm"]
+        call = asyncio.create_task(client.synchronized("x")(returning(lambda: asyncio.create_task(work())))())
+        await has_started.wait()
+        call.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await call
+    assert seen == [True]
 
 
-def test_other_unfinished_work_is_returned_with_one_warning(locks, caplog):
-    def nearby(rows):
-        yield from rows
-
-    def with_global_helper():
-        return replay([is_held()])
-
-    def with_local_helper():
-        return nearby([is_held()])
-
-    for function in (with_global_helper, with_local_helper, then(lambda _: replay([True]), then(list, generator))):
-        caplog.clear()
-        decorated = locks.synchronized("x")(function)
-        assert [*decorated(), *decorated()] == [True, True]
-        assert len(caplog.records) == 1
+@each_of(ITERATORS | {"generator": replay, "future": lambda items: done(map(str, items))})
+@in_loop
+async def test_synchronized_refuses_a_returned_lazy_iterator(cluster, locks, function):
+    with pytest.raises(TypeError, match="return a list"):
+        locks.synchronized("x")(lambda: function([1]))()
+    async with cluster.async_client() as client:
+        with pytest.raises(TypeError, match="return a list"):
+            await client.synchronized("x")(returning(lambda: function([1])))()
 
 
-def test_a_function_may_return_the_generator_of_a_function_in_its_closure(locks, caplog):
-    def create_app(render):
-        return locks.synchronized("x")(lambda: render([is_held()]))
-
-    assert list(create_app(replay)()) == [True]
-    assert len(warnings_in(caplog)) == 1
+def done(result):
+    future = Future()
+    future.set_result(result)
+    return future
 
 
-def test_a_body_that_a_decorator_passes_to_a_pool_is_reported(locks, caplog):
-    gate = Future()
-    with ThreadPoolExecutor(1) as pool:
-        pool.submit(gate.result)
-        in_pool = functools.wraps(plain)(lambda *_: pool.submit(plain))
-        locks.synchronized("x")(in_pool)()
-        gate.set_result(None)
-    assert len(caplog.records) == 1
+def test_synchronized_returns_files_cursors_and_data(locks):
+    with contextlib.closing(sqlite3.connect(":memory:")) as database:
+        for result in (
+            io.StringIO(),
+            database.execute("select 1"),
+            iter([1]),
+            range(3),
+            {}.keys(),
+            itertools.count(),
+        ):
+            assert locks.synchronized("x")(lambda value: value)(result) is result
 
 
 def test_a_lazy_proxy_in_a_closure_is_not_touched(locks):

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterator
+from dataclasses import dataclass
 from typing import Any
 
 import pytest
@@ -13,6 +14,23 @@ from tests.waiting import until
 
 class Order:
     id = 7
+
+
+@dataclass
+class Row:
+    id: int
+    status: str = "new"
+
+
+@dataclass
+class Labelled(Row):
+    def __str__(self):
+        return f"row-{self.id}"
+
+
+@dataclass(frozen=True)
+class Key:
+    id: int
 
 
 class Formatted:
@@ -28,8 +46,11 @@ class Formatted:
         ("{order!r}", Formatted()),
         ("{order}", {"a", "b"}),
         ("{order}", (7, {"items": {"a", "b"}})),
+        ("{order}", Row(7)),
+        ("{order!s:>40}", [Row(7)]),
+        ("{order!r}", Labelled(7)),
     ],
-    ids=["object", "list", "repr", "set", "nested set"],
+    ids=["object", "list", "repr", "set", "nested set", "dataclass", "nested dataclass", "its repr"],
 )
 def test_a_field_without_a_stable_text_is_refused(field, argument):
     async def ship_later(order):
@@ -49,6 +70,14 @@ def test_a_string_that_looks_like_an_address_is_a_valid_field(three, name):
 
     text = repr(Order())
     assert ship(Order(), Formatted(), text) == f"{name}/7/7/{text}"
+
+
+def test_a_dataclass_with_a_stable_text_is_a_valid_field(three, name):
+    @three.client("a").synchronized(name + "/{row.id}/{labelled}/{key}", held_as="held")
+    def ship(row, labelled, key, held=None):
+        return held.name.decode()
+
+    assert ship(Row(7), Labelled(7), Key(7)) == f"{name}/7/row-7/Key(id=7)"
 
 
 class Volume:

@@ -180,9 +180,7 @@ class _Composer:
         resource = self.rng.choice(usable)
         style = self.rng.choice(STYLES_OF[resource.kind])
         if style == "acquire and slip" and (scope.depth or scope.form not in ("function", "coroutine")):
-            style = (
-                "acquire"  # an inner slip releases the outer hold, and each step of a generator is a caller
-            )
+            style = "acquire"  # an inner slip releases the outer hold, and each step of a generator is a caller
         inner = replace(scope, depth=scope.depth + 1)
         if style == "synchronized":
             form = "coroutine" if resource.is_async else "function"
