@@ -40,6 +40,10 @@ class TransportError(VsyncError, OSError):
 class NotConnected(VsyncError, ConnectionError):
     """The daemon cannot be reached, or the session has closed. The message names the URL."""
 
+    def __init__(self, *args: object, url: str | None = None) -> None:
+        super().__init__(*args)
+        self.url = url  #: The URL that the client tried, or ``None`` if it is not known.
+
 
 class NoRemoteNode(NotConnected):
     """The client has a key, but no remote node has accepted a session."""

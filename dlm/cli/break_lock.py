@@ -12,9 +12,9 @@ import dlm
 from dlm.cli.node_names import node_names
 from dlm.cli.output import in_space, json_option, owner_of, print_json, suspended_locks
 from dlm.cli.recipe_state import role
-from dlm.client.session.flows import run
 from dlm.recipes.by_name import AMBIGUOUS, LOCK, Named, everything_named, with_fence
 from dlm.types.names import name_bytes
+from vsync.flows.flow import run
 from vsync.helpers.habits import url_option
 from vsync.helpers.text import break_command
 from vsync.helpers.text_table import say

@@ -27,7 +27,6 @@ from dlm.cli.output import (
     print_lock,
     suspended_locks,
 )
-from dlm.client.session import flows
 from dlm.client.session.refusals import suggest_demo
 from dlm.errors import NotStored
 from dlm.protocol.arguments import MAX_RECIPE_NAME
@@ -35,6 +34,7 @@ from dlm.recipes import by_name
 from dlm.types.names import name_bytes, name_text
 from dlm.types.recipe_names import JOB
 from vsync import __version__
+from vsync.flows import flow
 from vsync.helpers.habits import LateCommands, url_option, with_habits
 from vsync.helpers.option_types import time_type
 from vsync.helpers.text import dlm_command
@@ -120,9 +120,9 @@ def show(url: str | None, name: str, space_name: str, explain: bool, fresh: bool
     with closing(dlm.connect(url, space=space_name, create=False)) as locks:
         info = locks.show(name, fresh=fresh)
         why = locks.why(name) if explain else None
-        own = flows.run(by_name.complete(locks, info, fresh)) if info else None
+        own = flow.run(by_name.complete(locks, info, fresh)) if info else None
         own = own if own and own.kind != by_name.LOCK else None  # the recipe that this very lock belongs to
-        recipes = flows.run(by_name.recipes_named(locks, name_bytes(name), fresh))
+        recipes = flow.run(by_name.recipes_named(locks, name_bytes(name), fresh))
         if as_json:
             found = {"why": why.to_json()} if why else {"lock": None if info is None else info.to_json()}
             described = [recipe_state.to_json(each) for each in (own, *recipes) if each]

@@ -13,13 +13,13 @@ from dlm.cli.node_names import node_names
 from dlm.cli.output import in_space, json_option, print_json, print_table, where_queues_are
 from dlm.cli.recipe_state import title
 from dlm.client.session import inspection
-from dlm.client.session.flows import run
 from dlm.protocol.arguments import MAX_RECIPE_NAME
 from dlm.protocol.permits import MAX_PERMITS, permit_name
 from dlm.recipes.by_name import LOCK, SUFFIXES
 from dlm.types.history import NameHistory
 from dlm.types.names import name_bytes, name_text
 from dlm.types.recipe_names import SEMAPHORE, gate_of
+from vsync.flows.flow import run
 from vsync.helpers.habits import url_option
 from vsync.helpers.option_types import MAX_COUNT
 from vsync.helpers.text_table import say

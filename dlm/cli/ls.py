@@ -16,10 +16,10 @@ from dlm.cli.node_requests import find_node
 from dlm.cli.output import fresh_option, in_space, json_option, print_json, print_locks, print_table
 from dlm.cli.recipe_state import folded
 from dlm.client.session import inspection
-from dlm.client.session.flows import blocking
 from dlm.types.names import name_bytes, name_text
 from dlm.types.recipe_names import ELECTION, SEMAPHORE, in_recipe_terms
 from dlm.types.why import Withheld
+from vsync.flows.flow import blocking
 from vsync.helpers.habits import url_option
 from vsync.helpers.option_types import MAX_COUNT
 from vsync.helpers.text_table import say

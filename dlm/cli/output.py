@@ -12,8 +12,8 @@ import click
 
 import dlm
 from dlm.client.session import inspection
-from dlm.client.session.flows import run
 from dlm.types.names import NO_NAMES, name_bytes, name_text
+from vsync.flows.flow import run
 from vsync.helpers.json_output import json_text
 from vsync.helpers.text import as_word, duration, process_text
 from vsync.helpers.text_table import say, show

@@ -8,12 +8,12 @@ from typing import Any
 
 import dlm
 from dlm.cli.output import HoldAges
-from dlm.client.session.flows import run
 from dlm.recipes import by_name
 from dlm.recipes.by_name import Named
 from dlm.recipes.election import LEADER_HEAD
 from dlm.types.names import name_text
 from dlm.types.recipe_names import COUNTER, ELECTION, JOB, SEMAPHORE, gate_of
+from vsync.flows.flow import run
 from vsync.helpers.text import as_word
 
 _WAITS = {

@@ -9,15 +9,16 @@ from typing import Any, Generic, Self
 from dlm.client import pickling
 from dlm.client.lock import G, LockAllBase
 from dlm.client.session import refusals
-from dlm.client.session.deadline import Keep, Timeout
 from dlm.client.session.flows import Claims
 from dlm.client.session.handle import H
 from dlm.client.session.handle_group import NameAndMode, merged
 from dlm.client.session.lock_client import LockClient
 from dlm.client.session.requests import WhenNoQuorum
+from dlm.client.session.time_options import Keep
 from dlm.recipes.copying import Copyable
 from dlm.recipes.lock_object import none_if_taken
 from dlm.types.locks import Mode
+from vsync.flows.deadline import Timeout
 from vsync.ipc.channel import check_client_name
 
 

@@ -6,11 +6,11 @@ import contextlib
 import os
 from typing import Any
 
-from dlm.client.session.deadline import Deadline, Timeout
 from dlm.client.session.lock_client import LockClient
 from dlm.client.session.session import Session
 from dlm.errors import InvalidRequest, LockTimeout
 from dlm.types.failures import FailureInfo, Recovery
+from vsync.flows.deadline import Deadline, Timeout
 
 
 async def failures(self: LockClient[Any]) -> list[FailureInfo]:

@@ -9,8 +9,7 @@ from __future__ import annotations
 from typing import Any, TypeVar
 
 from dlm.client.session import inspection
-from dlm.client.session.deadline import Deadline, Timeout, checked_timeout
-from dlm.client.session.flows import Claims, blocking
+from dlm.client.session.flows import Claims
 from dlm.client.session.handle_group import LockHandles, text_of
 from dlm.client.session.held import Held, HeldAll
 from dlm.client.session.lock_client import LockClient
@@ -19,6 +18,8 @@ from dlm.client.session.with_blocks import Entry
 from dlm.recipes.lock_object import BlockingLock, LockObject, NamedLock
 from dlm.types.locks import Mode
 from dlm.types.names import name_text
+from vsync.flows.deadline import Deadline, Timeout, checked_timeout
+from vsync.flows.flow import blocking
 
 G = TypeVar("G", bound=LockHandles[Any])
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 import copy
 from typing import Any, Literal, TypeVar
 
-from dlm.client.session.deadline import TRY_PATIENCE_S, Deadline
 from dlm.client.session.lock_client import LockClient
 from dlm.client.session.requests import WhenNoQuorum
 from dlm.errors import InvalidRequest, SpaceBusy
 from dlm.protocol.arguments import MAX_DELAY_MS, PERMISSIONS, VALUE_LIMIT
 from dlm.types.lockspaces import SpaceInfo
+from vsync.flows.deadline import TRY_PATIENCE_S, Deadline
 
 Answer = Literal["delivery", "stable"]
 C = TypeVar("C", bound=LockClient[Any])

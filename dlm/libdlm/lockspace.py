@@ -27,8 +27,6 @@ from dlm.client.session.callbacks import fitted
 from dlm.client.session.conversion import certain_mode
 from dlm.client.session.core.base_session import SERVICE
 from dlm.client.session.core.lock_record import WRITERS
-from dlm.client.session.deadline import GRACE_S, Deadline
-from dlm.client.session.flows import run
 from dlm.client.session.transaction import checked_xid
 from dlm.errors import InvalidRequest, LockBusy, NotConnected, NotHeld
 from dlm.libdlm.callbacks import Callbacks
@@ -38,6 +36,8 @@ from dlm.protocol import arguments
 from dlm.protocol.modes import CANCEL, FORCEUNLOCK, IVVALBLK, VALBLK, VALUE_DIRECTION, WRITES
 from dlm.types.locks import NO_FLAGS, Flag, Holder, LockInfo, Mode, Outcome
 from dlm.types.names import name_bytes
+from vsync.flows.deadline import GRACE_S, Deadline
+from vsync.flows.flow import run
 from vsync.ipc.channel import OnReply
 
 if TYPE_CHECKING:

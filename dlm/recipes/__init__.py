@@ -9,8 +9,8 @@ from collections.abc import Callable
 from typing import Any, ParamSpec, TypeVar, overload
 
 from dlm.client.session import inspection
-from dlm.client.session.deadline import Keep, Timeout
-from dlm.client.session.flows import blocking, blocking_call
+from dlm.client.session.flows import blocking_call
+from dlm.client.session.time_options import Keep
 from dlm.recipes import once
 from dlm.recipes.barrier import Barrier
 from dlm.recipes.counter import Counter
@@ -18,6 +18,8 @@ from dlm.recipes.election import Election
 from dlm.recipes.semaphore import Semaphore
 from dlm.recipes.synchronized import synchronized
 from dlm.types.locks import Mode
+from vsync.flows.deadline import Timeout
+from vsync.flows.flow import blocking
 
 P = ParamSpec("P")
 R = TypeVar("R")

@@ -11,7 +11,6 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 from dlm.client.session import inspection
-from dlm.client.session.core.dialer import RETRY_S
 from dlm.client.session.lock_client import LockClient
 from dlm.errors import DLMError, InvalidRequest, PermissionDenied
 from dlm.protocol.arguments import MAX_RECIPE_NAME
@@ -20,6 +19,7 @@ from dlm.types import recipe_names
 from dlm.types.locks import Holder, LockInfo, Mode
 from dlm.types.names import NO_NAMES, name_bytes, name_text
 from dlm.types.recipe_names import COUNTER, JOB, SEMAPHORE, gate_of, recipe_of, stored_for
+from vsync.flows.dialer import RETRY_S
 
 LOCK = "lock"
 AMBIGUOUS = "ambiguous"

@@ -11,7 +11,6 @@ import operator
 from typing import Any
 
 from dlm.client.session import refusals
-from dlm.client.session.deadline import FOREVER, GRACE_S, TRY_PATIENCE_S, Deadline, Timeout
 from dlm.client.session.flows import Claims, blocking_call
 from dlm.client.session.handle import LockHandle
 from dlm.client.session.lock_client import LockClient
@@ -26,6 +25,7 @@ from dlm.types.locks import Flag, Mode
 from dlm.types.names import name_bytes, name_text
 from dlm.types.recipe_names import COUNTER
 from vsync.errors import RequestFailed
+from vsync.flows.deadline import FOREVER, GRACE_S, TRY_PATIENCE_S, Deadline, Timeout
 from vsync.ipc.reply import Reply
 
 SUFFIX = b"/counter"

@@ -25,16 +25,15 @@ from weakref import ref
 from dlm.client.session import inspection
 from dlm.client.session.any_handle import AnyHandle, LossBase
 from dlm.client.session.core.lock_record import Released, Unlock
-from dlm.client.session.deadline import FOREVER, GRACE_S, Deadline, Keep, Timeout, checked_keep, checked_max_hold
-from dlm.client.session.flows import Cancellation, Claims, Flow, blocking, blocking_call, run
+from dlm.client.session.flows import Claims, blocking_call
 from dlm.client.session.handle import H, LockHandle
 from dlm.client.session.held import BlockingHandle, Held, Loss
 from dlm.client.session.inspection import summary_of
 from dlm.client.session.lock_client import LockClient
-from dlm.client.session.owners.surroundings import server_is_exiting
 from dlm.client.session.refusals import in_recipe_terms, recipe_name, with_holders
 from dlm.client.session.requests import LockRequest
 from dlm.client.session.session import Session
+from dlm.client.session.time_options import Keep, checked_keep, checked_max_hold
 from dlm.client.session.with_blocks import Block
 from dlm.errors import (
     DLMError,
@@ -51,6 +50,9 @@ from dlm.recipes.mistakes import ExplainsMissing, needs_client
 from dlm.recipes.notifier import Notifier
 from dlm.types.locks import Flag, Holder, Mode
 from dlm.types.names import name_text
+from vsync.flows.deadline import FOREVER, GRACE_S, Deadline, Timeout
+from vsync.flows.flow import Cancellation, Flow, blocking, run
+from vsync.flows.server_exit import server_is_exiting
 from vsync.helpers.forked import close_in_child
 from vsync.ipc.reply import Signal
 

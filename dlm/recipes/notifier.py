@@ -13,11 +13,11 @@ from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from typing import Any
 
-from dlm.client.session.deadline import Deadline
 from dlm.client.session.flows import Claims
 from dlm.client.session.session import Session
 from dlm.errors import DLMError, LockTimeout
 from dlm.types.names import name_text
+from vsync.flows.deadline import Deadline
 from vsync.helpers.cpython import sha256
 from vsync.ipc.reply import Reply, Signal
 

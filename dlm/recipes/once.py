@@ -18,11 +18,11 @@ from datetime import timedelta
 from typing import Any, TypeVar
 
 from dlm.client.session import inspection
-from dlm.client.session.deadline import GRACE_S, TRY_PATIENCE_S, Deadline, Keep, Timeout
 from dlm.client.session.flows import Claims
 from dlm.client.session.handle import H, LockHandle
 from dlm.client.session.held import Held
 from dlm.client.session.lock_client import LockClient
+from dlm.client.session.time_options import Keep
 from dlm.errors import DLMError, InvalidRequest, LockTimeout, PermissionDenied
 from dlm.recipes import pins
 from dlm.recipes.deferred_bodies import body_in, discard, exhaust, is_deferred, result_of, wrapped_code
@@ -41,6 +41,7 @@ from dlm.types.periods import (
     time_text,
 )
 from dlm.types.recipe_names import JOB
+from vsync.flows.deadline import GRACE_S, TRY_PATIENCE_S, Deadline, Timeout
 from vsync.helpers.text import one_line
 
 F = TypeVar("F", bound=Callable[..., Any])

@@ -11,14 +11,15 @@ from contextlib import suppress
 from typing import Any, TypeVar
 
 from dlm.client.session import inspection, refusals
-from dlm.client.session.deadline import GRACE_S, TRY_PATIENCE_S, Deadline, Timeout, checked_timeout
-from dlm.client.session.flows import Claims, Flow
+from dlm.client.session.flows import Claims
 from dlm.client.session.handle import LockHandle
 from dlm.client.session.lock_client import LockClient
 from dlm.client.session.session import Session
 from dlm.errors import LockTimeout, NotConnected, NotHeld
 from dlm.types.locks import Mode
 from dlm.types.recipe_names import GROUP, stored_for
+from vsync.flows.deadline import GRACE_S, TRY_PATIENCE_S, Deadline, Timeout, checked_timeout
+from vsync.flows.flow import Flow
 from vsync.ipc.reply import Signal
 
 R = TypeVar("R")

@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TypeVar
 
-from dlm.client.session.deadline import GRACE_S, Deadline
-from dlm.client.session.flows import Flow
 from dlm.client.session.session import Session
 from dlm.recipes import pins
+from vsync.flows.deadline import GRACE_S, Deadline
+from vsync.flows.flow import Flow
 
 R = TypeVar("R")
 

@@ -13,7 +13,7 @@ from contextlib import suppress
 from types import CodeType
 from typing import Any, ParamSpec, TypeVar, cast
 
-from dlm.client.session.deadline import Timeout, checked_max_hold, checked_timeout
+from dlm.client.session.time_options import checked_max_hold
 from dlm.errors import ConfigError
 from dlm.recipes.deferred_bodies import (
     body_in,
@@ -26,6 +26,7 @@ from dlm.recipes.deferred_bodies import (
     wrapped_code,
 )
 from dlm.types.locks import Mode
+from vsync.flows.deadline import Timeout, checked_timeout
 
 P = ParamSpec("P")
 R = TypeVar("R")

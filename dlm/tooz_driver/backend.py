@@ -14,13 +14,13 @@ from tooz.coordination import OperationTimedOut, ToozConnectionError
 
 from dlm.client.client import Client
 from dlm.client.session.core.states import Event
-from dlm.client.session.deadline import Deadline
-from dlm.client.session.flows import run
 from dlm.client.session.held import Held
 from dlm.errors import DLMError, LockLost, LockTimeout, NotConnected, SessionLost
 from dlm.types.locks import NO_FLAGS, Flag, Mode
 from dlm.types.names import name_text
 from vsync import errors
+from vsync.flows.deadline import Deadline
+from vsync.flows.flow import run
 from vsync.helpers import url as urls
 from vsync.helpers.timeouts import MAX_SECONDS
 

@@ -12,7 +12,6 @@ from tooz import ToozError, coordination, utils
 from tooz.coordination import Characteristics, CoordAsyncResult
 from tooz.partitioner import Partitioner
 
-from dlm.client.session.deadline import Deadline
 from dlm.client.session.held import Held
 from dlm.tooz_driver.backend import Backend, Options, translated
 from dlm.tooz_driver.encoding import Record
@@ -20,6 +19,7 @@ from dlm.tooz_driver.hub import Hub, at_hub
 from dlm.tooz_driver.lock import VsyncLock
 from dlm.tooz_driver.worker import Worker
 from dlm.types.names import name_bytes
+from vsync.flows.deadline import Deadline
 from vsync.helpers.forked import close_in_child
 
 if TYPE_CHECKING:

@@ -12,8 +12,6 @@ from typing import TypeVar
 
 from tooz.coordination import GroupAlreadyExist, GroupNotCreated
 
-from dlm.client.session.deadline import Deadline
-from dlm.client.session.flows import run
 from dlm.client.session.held import Held
 from dlm.client.session.session import Session
 from dlm.errors import LockTimeout
@@ -22,6 +20,8 @@ from dlm.tooz_driver.backend import Backend
 from dlm.tooz_driver.encoding import EXISTS, GROUPS, group_in, group_name
 from dlm.types.locks import Mode
 from dlm.types.names import name_text
+from vsync.flows.deadline import Deadline
+from vsync.flows.flow import run
 
 R = TypeVar("R")
 

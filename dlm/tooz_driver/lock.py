@@ -11,8 +11,6 @@ from weakref import WeakSet
 
 from tooz import ToozError, locking, utils
 
-from dlm.client.session.core.dialer import RETRY_S
-from dlm.client.session.deadline import Deadline
 from dlm.client.session.held import Held
 from dlm.client.session.owners.surroundings import running_generator
 from dlm.errors import LockLost, NotConnected
@@ -22,6 +20,8 @@ from dlm.tooz_driver.encoding import lock_name
 from dlm.tooz_driver.hub import Hub, at_hub, caller
 from dlm.types.locks import Mode
 from dlm.types.names import name_bytes, name_text
+from vsync.flows.deadline import Deadline
+from vsync.flows.dialer import RETRY_S
 from vsync.helpers.forked import close_in_child
 
 

@@ -13,7 +13,6 @@ from typing import Any, NamedTuple, TypeVar
 from tooz import ToozError
 from tooz.coordination import GroupAlreadyExist, GroupNotEmpty, MemberAlreadyExist, MemberNotJoined
 
-from dlm.client.session.deadline import GRACE_S, Deadline
 from dlm.client.session.held import Held
 from dlm.errors import DLMError, LockError, NotConnected
 from dlm.tooz_driver.backend import POLL_S, Backend, gone, log, translated
@@ -21,6 +20,7 @@ from dlm.tooz_driver.encoding import Record, leader_name, member_name
 from dlm.tooz_driver.groups import Groups
 from dlm.types.locks import Flag, LockInfo, Mode
 from dlm.types.names import name_text
+from vsync.flows.deadline import GRACE_S, Deadline
 
 R = TypeVar("R")
 

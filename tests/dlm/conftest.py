@@ -35,9 +35,9 @@ def locks(channel: FakeChannel) -> Iterator[dlm.Client]:
 @pytest.fixture
 def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
     """The client gives up soon on a reply or a lease that does not come."""
-    for module in ("core.base_session", "deadline"):
-        monkeypatch.setattr(f"dlm.client.session.{module}.GRACE_S", 0.01)
-        monkeypatch.setattr(f"dlm.client.session.{module}.TRY_PATIENCE_S", 0.05)
+    for module in ("dlm.client.session.core.base_session", "vsync.flows.deadline"):
+        monkeypatch.setattr(f"{module}.GRACE_S", 0.01)
+        monkeypatch.setattr(f"{module}.TRY_PATIENCE_S", 0.05)
 
 
 @pytest.fixture

@@ -11,7 +11,6 @@ from random import Random
 from typing import Any
 
 import dlm
-from dlm.client.session.flows import Flow
 from dlm.node.service import DlmService
 from dlm.table.grants.lock import Lock
 from dlm.table.lockspace_options import Options
@@ -25,6 +24,7 @@ from tests.lab.locks.programs.wire import END
 from tests.lab.ring.frame_faults import MESSAGE_FRAMES, TYPE_AT
 from tests.lab.ring.simulator.host import SESSION
 from tests.lab.ring.simulator.options import scaled
+from vsync.flows.flow import Flow
 
 __all__ = ["FOREVER", "KEEP_S", "LEASE_S", "Actor", "Call", "KeepStage"]
 

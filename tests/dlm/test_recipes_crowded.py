@@ -5,7 +5,6 @@ import time
 
 import pytest
 
-from dlm.client.session.deadline import FOREVER
 from dlm.client.session.flows import Claims
 from dlm.client.session.handle import LockHandle
 from dlm.client.session.requests import LockRequest
@@ -14,6 +13,7 @@ from dlm.recipes.pins import FIRST_PAUSE_S
 from dlm.types.locks import Mode
 from tests.dlm.recipes.crowd import LAYOUTS, LONG_S, SIZE, Crowd
 from tests.waiting import until
+from vsync.flows.deadline import FOREVER
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(300)]
 SMALL_REPLY = 1000  #: bytes; a list of the waiters would have over 25,000

@@ -14,9 +14,9 @@ ROOT = Path(__file__).parents[2]
 #: The layers of each distribution, from the bottom. A module belongs to the longest name that contains it.
 VSYNC = (
     "errors", "helpers", "types", "formats", "wire", "quorum", "store", "service", "monitoring.health", "ring",
-    "services", "core", "transport", "cluster.lifecycle", "cluster.keystore", "config", "ipc", "client", "replicas",
-    "cluster.management", "backup", "runtime", "cluster.seeds", "runtime.node", "runtime.config_check", "daemon",
-    "testing", "monitoring", "recovery", "cluster.install", "cluster.setup", "cluster", "cli",
+    "services", "core", "transport", "cluster.lifecycle", "cluster.keystore", "config", "ipc", "flows", "client",
+    "replicas", "cluster.management", "backup", "runtime", "cluster.seeds", "runtime.node", "runtime.config_check",
+    "daemon", "testing", "monitoring", "recovery", "cluster.install", "cluster.setup", "cluster", "cli",
 )  # fmt: skip
 #: A node never loads what programs use, and a program never loads the lock table.
 DLM_NODE = ("protocol", "types", "table", "table.copies", "node", "monitoring", "plugin")

@@ -13,10 +13,10 @@ from pathlib import Path
 import pytest
 
 import dlm
-from dlm.client.session.flows import run
 from tests.lab.ring.relay import TcpRelay
 from tests.timers import timers
 from tests.waiting import until
+from vsync.flows.flow import run
 
 tooz = pytest.importorskip("tooz.coordination", reason="tooz is not installed: pip install -e '.[tooz-tests]'")
 pytestmark = [

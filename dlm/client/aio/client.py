@@ -18,22 +18,23 @@ from typing import Any, Protocol, Self
 from dlm.client import failures as node_failures
 from dlm.client import lockspaces, pickling
 from dlm.client.aio.connections import Connections, LoopConnection
-from dlm.client.aio.driver import LoopDriver
+from dlm.client.aio.driver import LoopLockDriver
 from dlm.client.aio.held import AsyncHeld, AsyncHeldAll, OnLost
 from dlm.client.aio.lock import AsyncLock, AsyncLockAll, AsyncReentrantLock
 from dlm.client.aio.recipes import AsyncBarrier, AsyncCounter, AsyncElection, AsyncSemaphore
 from dlm.client.base import ClientBase
 from dlm.client.session import inspection, refusals
 from dlm.client.session.connection import Connection, Dropped
-from dlm.client.session.deadline import Keep, Timeout
 from dlm.client.session.flows import async_call
 from dlm.client.session.handle_group import NameAndMode, merged
 from dlm.client.session.requests import WhenNoQuorum
 from dlm.client.session.session import Session
+from dlm.client.session.time_options import Keep
 from dlm.errors import NoQuorum, NotConnected
 from dlm.recipes import Recipes, by_name, once
 from dlm.types.locks import Mode
 from vsync.client.statements import ForTasks
+from vsync.flows.deadline import Timeout
 from vsync.helpers.clock import boot_us
 from vsync.ipc import aio
 from vsync.ipc.channel import Channel
@@ -113,7 +114,7 @@ class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll], ForTasks):
             with refusals.connecting():
                 return await (url._async_channel() if name is None else url._async_channel(name))
 
-        connection = LoopConnection(LoopDriver, channel, patience, reconnect, dropped, keep)
+        connection = LoopConnection(LoopLockDriver, channel, patience, reconnect, dropped, keep)
         connection.attach(url)
         super().__init__(connection, space, create)
         self._note_origin(url, name)

@@ -16,12 +16,12 @@ from typing import Protocol, Self
 from weakref import WeakKeyDictionary, WeakSet, WeakValueDictionary
 
 from dlm.client.session.connection import FLUSH_S, Connection
-from dlm.client.session.core.dialer import RETRY_S
 from dlm.client.session.core.lock_record import Record
-from dlm.client.session.deadline import Deadline
-from dlm.client.session.flows import Driver
+from dlm.client.session.flows import LockDriver
 from dlm.client.session.keeping.keeper import SETTLE_S
 from dlm.client.session.session import Session
+from vsync.flows.deadline import Deadline
+from vsync.flows.dialer import RETRY_S
 from vsync.helpers.cpython import loop_or_none
 from vsync.helpers.forked import close_in_child
 
@@ -51,7 +51,7 @@ class LoopConnection(Connection):
         close_in_child(new._reset)
         return new
 
-    def driver(self) -> Driver:
+    def driver(self) -> LockDriver:
         if not self._is_used and self.loop is not None:
             self._is_used = True
             self.former |= self.table.end_leftovers()

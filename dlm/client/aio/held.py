@@ -7,11 +7,11 @@ from typing import Any, Self
 
 from dlm.client.aio.cancel import CancelOnLost
 from dlm.client.session.any_handle import AnyHandle, LossBase, add_loss
-from dlm.client.session.flows import Flow
 from dlm.client.session.handle import LockHandle
 from dlm.client.session.handle_group import LockHandles
 from dlm.errors import LockLost, NotHeld
 from vsync.client.statements import ForTasks
+from vsync.flows.flow import Flow
 
 #: Called with the handle and the reason, or without arguments. It may be a coroutine function.
 OnLost = Callable[["AsyncHeld", str], object] | Callable[[], object]

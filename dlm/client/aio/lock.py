@@ -10,8 +10,7 @@ from typing import TYPE_CHECKING, Any, Generic, Literal, Self, TypeVar, overload
 from dlm.client.aio.cancel import CancelOnLost, raise_loss
 from dlm.client.aio.held import AsyncHandle, AsyncHeld, AsyncHeldAll
 from dlm.client.lock import LockAllBase
-from dlm.client.session.deadline import Timeout
-from dlm.client.session.flows import Claims, Flow, async_call
+from dlm.client.session.flows import Claims, async_call
 from dlm.client.session.owners.callers import Caller
 from dlm.client.session.owners.surroundings import running_task
 from dlm.client.session.with_blocks import Entry, expect_entry, pop_entry, take_expectation
@@ -19,6 +18,8 @@ from dlm.recipes.eager import intercepted
 from dlm.recipes.lock_object import LockObject, NamedLock
 from dlm.recipes.reentrant import ReentrantBase
 from vsync.client.statements import ForTasks
+from vsync.flows.deadline import Timeout
+from vsync.flows.flow import Flow
 from vsync.helpers.cpython import get_frame
 
 T = TypeVar("T")

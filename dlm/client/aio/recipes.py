@@ -8,13 +8,14 @@ from typing import Self
 
 from dlm.client.aio.held import AsyncHandle, AsyncHeld, AsyncLoss
 from dlm.client.aio.lock import AsyncBlock
-from dlm.client.session.flows import Claims, Flow, async_call
+from dlm.client.session.flows import Claims, async_call
 from dlm.client.session.with_blocks import Entry
 from dlm.errors import LockLost
 from dlm.recipes.barrier import BarrierBase, Passage
 from dlm.recipes.counter import CounterBase
 from dlm.recipes.election import ElectionBase, Leader, Loop, Observer, TermBase, TermEndBase
 from dlm.recipes.semaphore import PermitBase, SemaphoreBase
+from vsync.flows.flow import Flow
 
 
 class AsyncPermit(PermitBase[AsyncHeld], AsyncHandle):

@@ -12,12 +12,12 @@ from dlm.client.session.callbacks import OnBlocking, OnLost
 from dlm.client.session.core import renewals
 from dlm.client.session.core.lock_record import Record, Released, Unlock
 from dlm.client.session.core.states import MAX_HOLD, SUSPENDED, ActiveUse, Attention, Event, Interest
-from dlm.client.session.deadline import TRY_PATIENCE_S, Timeout
 from dlm.client.session.flows import Claim, Claims
 from dlm.client.session.session import Session
 from dlm.errors import LockLost, NotConnected
 from dlm.types.locks import Mode
 from dlm.types.names import name_text
+from vsync.flows.deadline import TRY_PATIENCE_S, Timeout
 
 if TYPE_CHECKING:
     from dlm.client.session.handle import LockHandle

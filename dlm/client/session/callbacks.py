@@ -18,12 +18,12 @@ from types import FunctionType, MethodType
 from typing import Any, Protocol
 
 from dlm.client.session.core.base_session import BaseSession
-from dlm.client.session.core.dialer import Dialer
 from dlm.client.session.core.lock_record import Record
 from dlm.client.session.core.states import DAEMON_GONE, SUSPENDED
-from dlm.client.session.deadline import GRACE_S
-from dlm.client.session.flows import Driver
+from dlm.client.session.flows import LockDriver
 from dlm.types.locks import Mode
+from vsync.flows.deadline import GRACE_S
+from vsync.flows.dialer import Dialer
 from vsync.helpers.cpython import from_c
 from vsync.ipc.reply import Signal
 
@@ -128,7 +128,7 @@ class Subscription:
 class HandleWatch:
     """Watches lock handles and the state of their connection."""
 
-    def __init__(self, connection: Dialer[Any], driver: Driver) -> None:
+    def __init__(self, connection: Dialer[Any], driver: LockDriver) -> None:
         self.driver = driver
         self.called = Signal()  #: an ``on_lost`` has returned
         self.states: deque[tuple[str, str]] = deque(maxlen=100)  #: those that may have passed before the next look

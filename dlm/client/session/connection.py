@@ -13,22 +13,24 @@ import math
 import os
 import weakref
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Literal, TypeVar
+from typing import TYPE_CHECKING, Literal
 
 from dlm.client.session import refusals
 from dlm.client.session.callbacks import HandleWatch
-from dlm.client.session.core.dialer import Dialer
+from dlm.client.session.core.lock_dialer import LockDialer
 from dlm.client.session.core.lock_record import Record
-from dlm.client.session.deadline import GRACE_S, Deadline, Keep, Timeout, checked_keep, checked_timeout
-from dlm.client.session.flows import CANCEL_SCOPE, Cancellation, Driver, Flow
-from dlm.client.session.janitor import Note
+from dlm.client.session.flows import LockDriver
 from dlm.client.session.keeping.keeper import Keeper
 from dlm.client.session.loss_log import LOCKS_LOG, SESSIONS_LOG, LossLog, is_enabled
 from dlm.client.session.owners.callers import ClientBlocks
-from dlm.client.session.owners.surroundings import server_is_exiting, server_is_starting
 from dlm.client.session.session import Session
+from dlm.client.session.time_options import Keep, checked_keep
 from dlm.errors import ConfigError, NotConnected
 from dlm.protocol.keep_secrets import SECRET_BYTES
+from vsync.flows.deadline import GRACE_S, Timeout, checked_timeout
+from vsync.flows.flow import Flow
+from vsync.flows.janitor import Note
+from vsync.flows.server_exit import ServerStart
 from vsync.helpers.forked import close_in_child
 from vsync.ipc.portability import require_gil
 
@@ -40,9 +42,6 @@ if TYPE_CHECKING:
 Dropped = Literal["keep", "release"]
 
 FLUSH_S = 1.0  #: how long closing waits until the daemon has read the last requests
-
-_R = TypeVar("_R")
-_START_POLL_S = 0.2
 
 
 class Users:
@@ -72,12 +71,12 @@ class _Unused(Note):
             connection.watch.driver.worker("dlm-closer", close_if_empty)()
 
 
-class Connection(Dialer[Session]):
+class Connection(LockDialer[Session]):
     """That of a client and of its views. ``dlm.Client`` explains the options."""
 
     def __init__(
         self,
-        new_driver: Callable[[], Driver],
+        new_driver: Callable[[], LockDriver],
         new_channel: Callable[[], Flow[Channel]],
         patience: Timeout,
         reconnect: bool,
@@ -114,7 +113,7 @@ class Connection(Dialer[Session]):
         self.observer: Observer | None = None  #: see ``observe``
         self.keeper.on_poll = self.follow_levels
         self.pollers: set[object] = set()  #: the calls that wait for a suspended lock
-        self.server_start = ServerStart()
+        self.server_start = ServerStart(NotConnected)
         self._client_blocks: dict[str | None, ClientBlocks] = {}
         self._watches: list[HandleWatch] = []
         self._unused: _Unused | None = None
@@ -137,10 +136,10 @@ class Connection(Dialer[Session]):
         return self._watches[0]
 
     @property
-    def background(self) -> Driver:
+    def background(self) -> LockDriver:
         return self.watch.driver
 
-    def driver(self) -> Driver:
+    def driver(self) -> LockDriver:
         """Return the driver for a call that begins. A session ends if its event loop has."""
         watches = self._watches
         if (driver := (watches[0] if watches else self.watch).driver).usable():
@@ -264,52 +263,3 @@ class Connection(Dialer[Session]):
         self.losses.write()
         if self.observer is not None:
             await self.observer.journal.flush()
-
-
-class ServerStart:
-    """Ends the calls of a connection that hold up the start of a uvicorn server that has been told to exit.
-
-    Its signal handler wakes nobody, so a worker polls. After the start, a call that waits for a holder continues,
-    because a graceful shutdown lets requests finish.
-    """
-
-    def __init__(self) -> None:
-        self._calls: dict[Cancellation, Deadline] = {}  #: each has a grace, so that only those that wait are ended
-        self._wake: Callable[[], None] | None = None
-
-    def covers(self, driver: Driver) -> bool:
-        """True if the caller already runs in ``run``."""
-        return _cancellation_of_caller(driver) in self._calls
-
-    async def run(self, driver: Driver, call: Callable[[], Flow[_R]]) -> _R:
-        """Return the result of a call. Raises ``NotConnected`` if the server is to exit first."""
-
-        async def boxed() -> tuple[_R]:
-            return (await call(),)
-
-        outer = _cancellation_of_caller(driver)  # scopes do not nest, so a candidate is stopped instead
-        cancellation = outer or Cancellation()
-        self._wake = self._wake or driver.worker("dlm-server-start", self._poll)
-        try:
-            self._calls[cancellation] = Deadline(GRACE_S)
-            self._wake()
-            result = await (boxed() if outer else cancellation.run(driver, boxed))
-        finally:
-            self._calls.pop(cancellation, None)
-        if result is None:
-            raise NotConnected("this call no longer waits, because the server was told to exit during its start")
-        return result[0]
-
-    def _poll(self) -> float | None:
-        if not (self._calls and server_is_starting()):
-            return None
-        if server_is_exiting():
-            for cancellation, grace in self._calls.copy().items():
-                if grace.over:
-                    cancellation.set()
-        return _START_POLL_S
-
-
-def _cancellation_of_caller(driver: Driver) -> Cancellation | None:
-    scope = CANCEL_SCOPE.get()
-    return scope.cancellation if scope is not None and scope.owner is driver.owner() else None

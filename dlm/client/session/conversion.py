@@ -7,16 +7,16 @@ from typing import TYPE_CHECKING, Any
 from weakref import ref
 
 from dlm.client.session import refusals
-from dlm.client.session.core.base_session import STOPPING
 from dlm.client.session.core.kept import Kept, Place
 from dlm.client.session.core.lock_record import WRITERS, Record
-from dlm.client.session.deadline import Deadline
 from dlm.errors import DLMError, InvalidRequest, LockBusy, NotConnected
 from dlm.protocol import arguments
 from dlm.protocol.modes import ALTERNATIVES, is_down
 from dlm.types.locks import Flag, Mode, Outcome
 from dlm.types.names import name_text
 from vsync.errors import RequestFailed
+from vsync.flows.deadline import Deadline
+from vsync.flows.dialer import STOPPING
 from vsync.ipc.reply import Reply
 
 if TYPE_CHECKING:

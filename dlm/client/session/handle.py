@@ -15,11 +15,11 @@ from dlm.client.session.any_handle import POLL_S, AnyHandle
 from dlm.client.session.conversion import convert
 from dlm.client.session.core.lock_record import WRITERS, HoldLimit, Record, Released
 from dlm.client.session.core.states import GRANTED, SUSPENDED, Attention, Event
-from dlm.client.session.deadline import Deadline, Timeout
 from dlm.client.session.session import Session
 from dlm.errors import InvalidRequest, LockLost, LockTimeout, NotConnected
 from dlm.types.locks import NO_FLAGS, Flag, Mode, Outcome
 from dlm.types.names import name_text
+from vsync.flows.deadline import Deadline, Timeout
 
 H = TypeVar("H", bound="LockHandle")
 SHORTFALL = 0.01  #: the share of a hold limit that the wait for the grant may use up, to save a round trip

@@ -9,7 +9,6 @@ from typing import overload
 from dlm.client.session.any_handle import AnyHandle
 from dlm.client.session.core.lock_record import Released, Unlock
 from dlm.client.session.core.states import ENDED, REQUESTED
-from dlm.client.session.deadline import Deadline
 from dlm.client.session.flows import Claims
 from dlm.client.session.handle import H
 from dlm.client.session.requests import request_args
@@ -18,6 +17,7 @@ from dlm.errors import InvalidRequest, NotHeld
 from dlm.protocol.arguments import split_by_size
 from dlm.types.locks import Mode
 from dlm.types.names import MAX_TOGETHER, name_bytes, name_text
+from vsync.flows.deadline import Deadline
 
 Name = str | bytes
 NameAndMode = Name | tuple[Name, Mode | str]

@@ -7,11 +7,12 @@ from types import NoneType
 from typing import TYPE_CHECKING, Any, Self
 
 from dlm.client.session.any_handle import AnyHandle, LossBase, add_loss
-from dlm.client.session.flows import Claims, blocking, run
+from dlm.client.session.flows import Claims
 from dlm.client.session.handle import LockHandle
 from dlm.client.session.handle_group import LockHandles
 from dlm.client.session.with_blocks import Block, Entry
 from dlm.errors import LockLost, NotHeld
+from vsync.flows.flow import blocking, run
 
 #: Called with the handle and the reason, or without arguments.
 OnLost = Callable[["Held", str], object] | Callable[[], object]

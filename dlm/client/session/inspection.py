@@ -6,7 +6,6 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
-from dlm.client.session.deadline import TRY_PATIENCE_S, Deadline
 from dlm.client.session.flows import Claims
 from dlm.client.session.handle import LockHandle
 from dlm.client.session.lock_client import LockClient
@@ -18,6 +17,7 @@ from dlm.types.locks import Flag, Holder, LockInfo, Mode
 from dlm.types.names import name_bytes
 from dlm.types.recipe_names import recipe_of
 from dlm.types.why import Why, Withheld
+from vsync.flows.deadline import TRY_PATIENCE_S, Deadline
 from vsync.ipc.reply import Reply
 
 LS_PAGE = 10_000  #: names in one request

@@ -9,31 +9,23 @@ from dlm.client.session import refusals
 from dlm.client.session.any_handle import AnyHandle
 from dlm.client.session.callbacks import HandleWatch, fitted
 from dlm.client.session.connection import Connection
-from dlm.client.session.core.base_session import STOPPING
-from dlm.client.session.core.dialer import OnState
 from dlm.client.session.core.lock_record import Record
-from dlm.client.session.deadline import (
-    FOREVER,
-    GRACE_S,
-    Deadline,
-    Keep,
-    Timeout,
-    checked_keep,
-    checked_max_hold,
-    checked_timeout,
-)
-from dlm.client.session.flows import Claims, Flow
+from dlm.client.session.flows import Claims
 from dlm.client.session.handle import H
 from dlm.client.session.owners.callers import ClientBlocks
-from dlm.client.session.owners.surroundings import server_is_exiting, server_is_starting
 from dlm.client.session.requests import LockRequest, WhenNoQuorum, acquire_plain, take_cached
 from dlm.client.session.session import Session
+from dlm.client.session.time_options import Keep, checked_keep, checked_max_hold
 from dlm.client.session.transaction import Transaction
 from dlm.errors import Deadlock, LockLost, LockTimeout, NoQuorum, NotConnected, NotStored, SessionLost
 from dlm.protocol import arguments
 from dlm.types.locks import NO_FLAGS, Flag, LockReport, Mode
 from dlm.types.names import name_bytes, name_text
 from vsync.errors import VsyncError
+from vsync.flows.deadline import FOREVER, GRACE_S, Deadline, Timeout, checked_timeout
+from vsync.flows.dialer import STOPPING, OnState
+from vsync.flows.flow import Flow
+from vsync.flows.server_exit import server_is_exiting, server_is_starting
 from vsync.helpers.url import parse
 from vsync.ipc.channel import Channel
 

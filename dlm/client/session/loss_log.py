@@ -13,7 +13,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Protocol
 
-from dlm.client.session.flows import Driver
+from dlm.client.session.flows import LockDriver
 from dlm.types.names import name_text
 from vsync.helpers.forked import call_in_child
 
@@ -55,14 +55,14 @@ class LossLog:
         self._quiet_until = 0
         self._wake: Callable[[], None] | None = None
 
-    def add(self, loss: Loss, driver: Driver) -> None:
+    def add(self, loss: Loss, driver: LockDriver) -> None:
         """Queue a loss. Each lock is written once, however often it is added."""
         self._queue.append(loss)
         UNWRITTEN.add(self)
         if len(self._queue) <= _WAKING:
             driver.later(lambda: self._start(driver))
 
-    def _start(self, driver: Driver) -> None:
+    def _start(self, driver: LockDriver) -> None:
         self._wake = self._wake or driver.worker("dlm-loss-log", self._write_due)
         self._wake()
 

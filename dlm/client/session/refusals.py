@@ -18,9 +18,7 @@ from vsync import errors as vsync_errors
 from vsync.errors import RequestFailed
 from vsync.helpers.url import check_options
 from vsync.ipc.reply import Reply
-from vsync.ipc.socket_channel import IS_IT_STOPPED
 
-SILENT = f"the daemon does not answer; {IS_IT_STOPPED}"
 UNREAD = (
     "the request was never sent, because the daemon has not read the earlier ones of this client; the daemon is "
     "stopped or overloaded, so make fewer calls at a time or give it more CPU time"

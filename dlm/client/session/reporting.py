@@ -11,17 +11,18 @@ from functools import partial
 from logging import DEBUG, INFO
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from dlm.client.session import refusals
 from dlm.client.session.core.lock_record import OWN_ACTS, Record
 from dlm.client.session.core.states import GRANTED, REQUESTED, SUSPENDED
-from dlm.client.session.deadline import GRACE_S
-from dlm.client.session.flows import Driver, Flow
+from dlm.client.session.flows import LockDriver
 from dlm.client.session.keeping.verdicts import LONG_WAIT_US
 from dlm.client.session.loss_log import LOCKS_LOG, NAMES_PER_LINE, SESSIONS_LOG, UNWRITTEN, describe, is_enabled
 from dlm.errors import LockCancelled, LockTimeout
 from dlm.types.locks import LockReport, Mode
 from dlm.types.names import name_text
 from dlm.types.why import Why, holders_text
+from vsync.flows.deadline import GRACE_S
+from vsync.flows.dialer import SILENT
+from vsync.flows.flow import Flow
 from vsync.ipc.reply import Reply
 
 if TYPE_CHECKING:
@@ -305,7 +306,7 @@ def _cause_of_wait(asked: Sequence[Reply]) -> str:
     causes = [each.text for why in answers for each in why.withheld if each.reason != "stable"]
     causes += filter(None, map(holders_text, answers))
     if not answers:
-        return str(asked[0].error or refusals.SILENT)
+        return str(asked[0].error or SILENT)
     return "; ".join([*dict.fromkeys(causes)][:NAMES_PER_LINE]) or "nobody holds it now"
 
 
@@ -344,7 +345,7 @@ _log = logging.getLogger("dlm")
 class Journal:
     """The queue of one connection. Any thread may add to it."""
 
-    def __init__(self, driver: Callable[[], Driver], poll: Callable[[], float | None]) -> None:
+    def __init__(self, driver: Callable[[], LockDriver], poll: Callable[[], float | None]) -> None:
         """The worker calls ``poll`` whenever it is woken, and again after the seconds that it returns."""
         self._driver, self._poll = driver, poll
         self._queue: deque[Callable[[], object]] = deque()
@@ -423,7 +424,7 @@ def _call(entry: Callable[[], object]) -> None:
 class _SharedThread:
     """One worker for the steps of many clients."""
 
-    def __init__(self, driver: Driver) -> None:
+    def __init__(self, driver: LockDriver) -> None:
         self._steps: dict[Callable[[], float | None], None] = {}
         self._wake = driver.worker("dlm-log", self._work)
 

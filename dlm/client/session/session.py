@@ -8,16 +8,16 @@ from typing import TYPE_CHECKING, Any, cast
 
 from dlm.client.session.core import states
 from dlm.client.session.core.base_session import SERVICE, BaseSession
-from dlm.client.session.core.dialer import Dialer
 from dlm.client.session.core.kept import Kept
 from dlm.client.session.core.lock_record import Record
 from dlm.client.session.core.states import BROKEN, DAEMON_GONE, FORKED, DropStep
-from dlm.client.session.janitor import Note
 from dlm.client.session.keeping.keeper import Keeper
 from dlm.client.session.keeping.verdicts import UNATTENDED
 from dlm.client.session.owners.surroundings import ENCLOSING
 from dlm.protocol.keep_secrets import SECRET_BYTES
 from dlm.types.names import name_text
+from vsync.flows.dialer import Dialer
+from vsync.flows.janitor import Note
 from vsync.helpers.forked import close_in_child
 
 if TYPE_CHECKING:

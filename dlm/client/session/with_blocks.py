@@ -19,10 +19,10 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from dlm.client.session.any_handle import AnyHandle
 from dlm.client.session.flows import Claims, Owner
-from dlm.client.session.janitor import Note, janitor
 from dlm.client.session.owners.callers import Caller, only_acquisition, own_acquisition
 from dlm.errors import NotHeld
 from vsync.client.statements import ForThreads
+from vsync.flows.janitor import Note, janitor
 from vsync.helpers.cpython import LOOKUP_HELPERS, get_frame
 
 T = TypeVar("T")

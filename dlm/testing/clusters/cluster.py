@@ -15,11 +15,11 @@ from typing import Any, Self, TypeVar, Unpack
 
 import dlm
 from dlm.client.client import ClientOptions
-from dlm.client.session.flows import run
 from dlm.recipes.by_name import everything_named, with_fence
 from dlm.types.names import name_bytes
 from vsync.config.file import load
 from vsync.config.plugins import load_services
+from vsync.flows.flow import run
 from vsync.runtime.storage.ring_note import RingNote
 from vsync.testing.local_cluster import ClusterError, LocalCluster
 

@@ -9,8 +9,8 @@ import pytest
 
 import dlm
 import vsync
-from dlm.client.session.flows import run
 from tests.dlm.client.embedded import single_node
+from vsync.flows.flow import run
 
 
 @pytest.fixture(scope="module")

@@ -5,10 +5,10 @@ import asyncio
 import pytest
 
 import dlm
-from dlm.client.session.deadline import CLOCK
 from dlm.testing.clusters import MemoryCluster
 from tests.dlm.client.fakes import InThread
 from tests.waiting import until
+from vsync.flows.deadline import CLOCK
 
 LONG_S = 30
 both = pytest.mark.parametrize("kind", [dlm.Client, dlm.AsyncClient])

@@ -9,11 +9,12 @@ from typing import Any
 import pytest
 
 import dlm
-from dlm.client.session.deadline import Deadline
-from dlm.client.session.flows import Claims, run
+from dlm.client.session.flows import Claims
 from dlm.client.session.session import Session
 from dlm.recipes.notifier import Notifier, _Groups, group_of
 from vsync.errors import RequestFailed
+from vsync.flows.deadline import Deadline
+from vsync.flows.flow import run
 from vsync.ipc.channel import OnReply
 
 InThread = Callable[[Callable[[], Any]], Any]

@@ -10,13 +10,13 @@ from zoneinfo import ZoneInfo
 import pytest
 
 import dlm
-from dlm.client.session import flows
 from dlm.monitoring import one_lock
 from dlm.table.grants.pins import Purpose
 from dlm.testing.clusters import MemoryCluster
 from dlm.types.periods import Periods, decode_record
 from dlm.types.recipe_names import pinned_for
 from tests.in_loop import in_loop
+from vsync.flows.flow import run
 
 HOUR, DAY = 3600, 86_400
 NOON = datetime(2030, 1, 1, 12, tzinfo=UTC).timestamp()
@@ -179,7 +179,7 @@ def test_a_pin_is_not_described_as_a_process(locks):
     assert "the pin of a stored value holds NL" in str(locks.why("job"))
     assert [each._who_with({}) for each in locks.holders("job")] == ["the pin of a stored value"]
     assert not locks.lock("job").locked()
-    on_web_page = one_lock.queue({}, flows.run(locks._call("show", {"name": b"job"})))
+    on_web_page = one_lock.queue({}, run(locks._call("show", {"name": b"job"})))
     assert on_web_page["holders"] == []
 
 
@@ -188,7 +188,7 @@ def test_a_pin_is_not_described_as_a_process(locks):
 )
 def test_the_web_page_says_what_a_pin_is_for(locks, name, purpose):
     assert locks.once_per(name, HOUR, id)
-    row = flows.run(locks._call("show", {"name": name.encode()}))
+    row = run(locks._call("show", {"name": name.encode()}))
     assert (pinned_for(row), bool(one_lock.job(row))) == (purpose, name == "job")
     assert Purpose.of(name.encode()).name.lower() in purpose
     locks.reset_once(name)

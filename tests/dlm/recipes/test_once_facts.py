@@ -3,10 +3,10 @@
 import pytest
 
 import dlm
-from dlm.client.session.deadline import FOREVER
 from dlm.recipes import pins
 from tests.dlm.keeping import LEASE_S
 from tests.dlm.recipes.facts import ANN, BOB, ROOT, FactStage, names_the_disks
+from vsync.flows.deadline import FOREVER
 
 AT_MOST_ONCE = pytest.mark.parametrize("at_most_once", [False, True])
 

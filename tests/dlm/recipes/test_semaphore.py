@@ -9,9 +9,9 @@ import pytest
 
 import dlm
 from dlm.client.session.core.lock_record import Record
-from dlm.client.session.flows import run
 from dlm.testing.clusters import MemoryCluster
 from tests.waiting import until
+from vsync.flows.flow import run
 
 InThread = Callable[[Callable[[], Any]], Any]
 Check = Callable[[dlm.Client, str], None]

@@ -7,9 +7,9 @@ deliver it until the token tells them that the SAFE message is stable.
 import pytest
 
 import dlm
-from dlm.client.session.deadline import Deadline
 from tests.dlm.keeping import LEASE_S, TIMING, KeepStage
 from tests.lab.ring.frame_faults import TYPE_AT
+from vsync.flows.deadline import Deadline
 from vsync.wire.frames import FrameType
 
 HOPS = range(12)  #: the token is lost after each of these numbers of hops; the last ones are after the confirmation

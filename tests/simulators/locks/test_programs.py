@@ -11,7 +11,6 @@ from typing import Any
 import pytest
 
 import dlm
-from dlm.client.session.flows import Flow
 from dlm.protocol.modes import MODES
 from dlm.types.locks import LOW_LEVEL, Flag
 from tests.dlm.stage import IDLE, Stage
@@ -23,6 +22,7 @@ from tests.lab.locks.programs.names import JOB, SPARE_JOB
 from tests.lab.locks.programs.program import Program
 from tests.lab.locks.workload import LockPlugin
 from tests.lab.ring.simulator.run import run
+from vsync.flows.flow import Flow
 from vsync.testing.evs_views import Violation
 
 BUSY = Habits(

@@ -9,7 +9,6 @@ from pathlib import Path
 
 import pytest
 
-from dlm.client.session.janitor import do
 from dlm.client.session.reporting import Observer
 from dlm.node.requests.verbs import VERBS
 from dlm.protocol.arguments import FLAGS
@@ -23,6 +22,7 @@ from tests.lab.locks.swarm.budgets import TINY, shrunk
 from tests.lab.locks.swarm.plan import Plan, draw_plan
 from tests.lab.locks.swarm.run import run_plan, run_seed
 from tests.lab.ring.simulator.cluster import SimCluster
+from vsync.flows.janitor import do
 from vsync.testing.evs_views import Violation
 
 

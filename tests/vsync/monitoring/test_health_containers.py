@@ -17,7 +17,7 @@ CLIENT_MESSAGES = """
 import os, socket, sys
 real = os.path.isdir
 os.path.isdir = lambda path: sys.argv[2] == "True" if path == "/run/systemd/system" else real(path)
-from dlm.client.session.refusals import SILENT
+from vsync.flows.dialer import SILENT
 from vsync.client import probe
 from vsync.ipc.room import NO_DESCRIPTORS
 from vsync.ipc.socket_channel import refusal

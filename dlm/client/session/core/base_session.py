@@ -19,14 +19,16 @@ from typing import TYPE_CHECKING, Any, Protocol, Self, cast
 from dlm.client.session import refusals
 from dlm.client.session.core.lock_cache import CachedLocks
 from dlm.client.session.core.states import DAEMON_GONE, EVICTED, FORKED, NEW, RESUMABLE_REASONS, SUSPENDED, Life
-from dlm.client.session.deadline import GRACE_S, TRY_PATIENCE_S, Deadline, Timeout
-from dlm.client.session.flows import CANCEL_SCOPE, Claims, Driver
+from dlm.client.session.flows import Claims, LockDriver
 from dlm.client.session.loss_log import LossLog
 from dlm.client.session.transaction import checked_xid, current_xid
 from dlm.errors import DLMError, ForkedProcess, InvalidRequest, LockTimeout, NoQuorum, NotConnected
 from dlm.protocol.arguments import VALUE_LIMIT
 from vsync import errors as vsync_errors
 from vsync.errors import RequestFailed
+from vsync.flows.deadline import GRACE_S, TRY_PATIENCE_S, Deadline, Timeout
+from vsync.flows.dialer import SILENT, STOPPING
+from vsync.flows.flow import CANCEL_SCOPE
 from vsync.helpers.shared_words import SharedMemory
 from vsync.ipc.channel import Channel
 from vsync.ipc.framing import encode
@@ -38,7 +40,6 @@ if TYPE_CHECKING:
     from dlm.client.session.core.lock_record import Record, Unlock
 
 SERVICE = "dlm"
-STOPPING = "stopping"  #: a phase of a node; the other one is ``draining``
 MARGIN_S = 0.05  #: the node counts a timeout; the client begins to doubt so long after it
 _HEARD_US = 1_500_000  #: less than a try waits for its node, and more than the pause between two renewals
 _CLIENT_FAULTS = frozenset({"slow", "protocol"})  #: codes with which a running daemon closes a local session
@@ -78,8 +79,8 @@ class BaseSession:
     root: Self  #: the session of which this is a view; see ``within``
 
     def __init__(
-        self, channel: Channel, driver: Driver, clock_us: Callable[[], int], client_key: object, changed: Changes,
-        keeper: KeptLocks, losses: LossLog,
+        self, channel: Channel, driver: LockDriver, clock_us: Callable[[], int], client_key: object,
+        changed: Changes, keeper: KeptLocks, losses: LossLog,
     ) -> None:  # fmt: skip
         self.channel, self.driver, self.keeper, self.losses = channel, driver, keeper, losses
         self.is_remote = channel.remote  #: for each release; a default of the channel's class is slower to read
@@ -255,7 +256,7 @@ class BaseSession:
         while not await self.driver.wait(reply.done, GRACE_S, reply):
             probe = self.probe()
             if not await self.driver.wait(probe.done, TRY_PATIENCE_S - GRACE_S, probe) and not reply.settled:
-                raise NotConnected(refusals.SILENT)
+                raise NotConnected(SILENT)
             if for_disks is None or reply.settled:
                 continue
             if is_query and (text := refusals.reason_for(probe, "quorum")):
@@ -273,7 +274,7 @@ class BaseSession:
                 raise self._unread(name, deadline, refusals.UNREAD)
             probe = self.probe(is_shared=not trying)  # a try must know that its own request has been read
             if not await wait(reply.done, GRACE_S, reply) and not probe.settled:
-                raise self._unread(name, deadline, refusals.SILENT)
+                raise self._unread(name, deadline, SILENT)
             if not await wait(reply.done, TRY_PATIENCE_S - 2 * GRACE_S if trying else 0, reply):
                 raise refusals.explained(refusals.too_late(name, deadline.timeout), probe)
         return refusals.result(reply, name, deadline.timeout, self.driver.blocks)
@@ -425,7 +426,7 @@ class Unsent(Reply):
 class Window:
     """The new lock requests of one session."""
 
-    def __init__(self, channel: Channel, driver: Driver, clock_us: Callable[[], int], service: str) -> None:
+    def __init__(self, channel: Channel, driver: LockDriver, clock_us: Callable[[], int], service: str) -> None:
         self.room = FIRST_SIZE  #: so many may be sent directly, unless others wait
         self.unsent: OrderedDict[int, Unsent] = OrderedDict()  #: by the number of their first lock, oldest first
         self._channel, self._driver, self._clock_us, self._service = channel, driver, clock_us, service

@@ -18,19 +18,20 @@ from typing import Any
 
 from dlm.client.session import refusals
 from dlm.client.session.core import states
-from dlm.client.session.core.base_session import STOPPING, BaseSession
-from dlm.client.session.core.dialer import Dialer
+from dlm.client.session.core.base_session import BaseSession
 from dlm.client.session.core.kept import UNCONFIRMED, Kept, KeptLocks
+from dlm.client.session.core.lock_dialer import LockDialer
 from dlm.client.session.core.lock_record import Record
 from dlm.client.session.core.states import RESUMABLE_REASONS, SUSPENDED, Protection, ReleaseStep
-from dlm.client.session.deadline import FOREVER, Deadline
-from dlm.client.session.flows import run
 from dlm.client.session.keeping.batches import Batches
 from dlm.client.session.keeping.keeps import REFUSALS, TICKET_AFTER_US, Keeps, oldest
 from dlm.client.session.keeping.moves import Moves
 from dlm.client.session.keeping.verdicts import Verdicts
 from dlm.errors import NotConnected
 from dlm.protocol.restart_limits import MAX_KEPT_PER_SESSION
+from vsync.flows.deadline import FOREVER, Deadline
+from vsync.flows.dialer import STOPPING
+from vsync.flows.flow import run
 from vsync.helpers.cpython import call_after_joining_threads
 from vsync.ipc.channel import ThreadChannel
 from vsync.ipc.reply import Reply
@@ -47,7 +48,7 @@ SETTLE_S = 2.0  #: how long the end of a client waits for its locks to reach a n
 class Keeper(KeptLocks):
     """The kept locks of one connection, in one process and event loop."""
 
-    def __init__(self, connection: Dialer[Any], seed: bytes) -> None:
+    def __init__(self, connection: LockDialer[Any], seed: bytes) -> None:
         super().__init__(seed)
         #: Called in each poll: before the node may stop, and before the table forgets a keep time.
         self.after_look: Callable[[], object] = bool

@@ -16,15 +16,15 @@ from weakref import ref
 from dlm.client.session import refusals
 from dlm.client.session.core import states
 from dlm.client.session.core.base_session import BaseSession
-from dlm.client.session.core.dialer import Dialer
 from dlm.client.session.core.kept import KeptLocks
+from dlm.client.session.core.lock_dialer import LockDialer
 from dlm.client.session.core.lock_record import Record
 from dlm.client.session.core.states import FORGOTTEN, Attention, Event
-from dlm.client.session.deadline import GRACE_S, Deadline
 from dlm.client.session.keeping.moves import Moves
 from dlm.errors import LockLost, NoQuorum
 from dlm.protocol.modes import COMPATIBLE
 from dlm.protocol.restart_limits import MAX_TICKETS_PER_SESSION
+from vsync.flows.deadline import GRACE_S, Deadline
 
 REVIEWS_PER_LEASE = 4
 LOCKS_PER_REVIEW = 1000  #: on average; more locks are reviewed less often
@@ -40,7 +40,7 @@ _log = logging.getLogger("dlm")
 class Verdicts:
     """Those of one keeper. Any thread may use it."""
 
-    def __init__(self, keeper: KeptLocks, moves: Moves, connection: Dialer[Any]) -> None:
+    def __init__(self, keeper: KeptLocks, moves: Moves, connection: LockDialer[Any]) -> None:
         self._keeper, self._moves, self._connection = keeper, moves, connection
         self._pid = os.getpid()
         self._unattended: dict[int, Record] = {}  #: by id. Only ``_review`` removes one

@@ -17,7 +17,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Protocol, TypeVar
 from weakref import ref
 
-from dlm.client.session.core.dialer import Dialer
+from dlm.client.session.core.lock_dialer import LockDialer
 from dlm.client.session.core.lock_record import Record
 from dlm.client.session.flows import Owner
 from dlm.client.session.owners.surroundings import (
@@ -146,7 +146,7 @@ def only_acquisition(
 class ClientBlocks:
     """The open blocks of a connection, or of its clients for the lockspace ``space``."""
 
-    def __init__(self, connection: Dialer[Any], space: str | None) -> None:
+    def __init__(self, connection: LockDialer[Any], space: str | None) -> None:
         self._connection = connection
         self._space = space
         self._key = object()  #: contexts refer to this, so that they keep no connection alive

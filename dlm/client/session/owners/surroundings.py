@@ -13,12 +13,13 @@ from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE, CO_GENERATOR
 from types import FrameType
 from typing import Any
 
-from vsync.helpers.cpython import LOOP_GETTER, THREAD_CONTEXT, get_frame, plain_signal, referenced_context
+from vsync.helpers.cpython import LOOP_GETTER, THREAD_CONTEXT, get_frame, referenced_context
 
 #: The modules of pools that run a job in the thread's initial context, unless the job brings its own.
 _PLAIN_POOLS = frozenset({"concurrent.futures.thread", "multiprocessing.pool", "twisted.python.threadpool"})
 _POOLS = _PLAIN_POOLS | {"anyio._backends._asyncio"}
 _CAN_PAUSE = CO_GENERATOR | CO_COROUTINE | CO_ASYNC_GENERATOR
+_LIBRARY = "dlm.", "vsync.flows."  #: the modules through which a call of a lock client passes
 _WRAPPERS = 12  #: so many frames may lie between a generator and its call; the whole stack would take too long
 
 
@@ -81,28 +82,9 @@ def is_of_asgiref(job: FrameType | None) -> bool:
     return job is not None and _module_of(job) == "asgiref.sync"
 
 
-def server_is_exiting() -> bool:
-    """True if uvicorn has received SIGTERM or SIGINT.
-
-    Its handler only sets a flag. The server then waits for the application's start-up and for all requests, so a
-    call that waits for a daemon would keep the process alive for the whole outage.
-    """
-    return getattr(_server(), "should_exit", False) is True
-
-
-def server_is_starting() -> bool:
-    """True while uvicorn waits for the application's start-up. Not even a second Ctrl-C ends that wait."""
-    handler = plain_signal.getsignal(plain_signal.SIGTERM)  # each request asks, and most programs have no handler
-    return type(handler) is not int and getattr(_server(), "started", None) is False
-
-
-def _server() -> object:
-    return getattr(plain_signal.getsignal(plain_signal.SIGTERM), "__self__", None)
-
-
 def is_of_dlm(frame: FrameType | None) -> bool:
     """True if the frame runs code of this library."""
-    return frame is not None and (frame.f_globals.get("__name__") or "").startswith("dlm.")
+    return frame is not None and (frame.f_globals.get("__name__") or "").startswith(_LIBRARY)
 
 
 def running_generator() -> FrameType | None:
@@ -113,7 +95,7 @@ def running_generator() -> FrameType | None:
     """
     frame: FrameType | None = get_frame(1)
     # This is ``is_of_dlm`` without a call for each frame.
-    while frame is not None and (frame.f_globals.get("__name__") or "")[:4] == "dlm.":
+    while frame is not None and (frame.f_globals.get("__name__") or "").startswith(_LIBRARY):
         if frame.f_code.co_flags & CO_GENERATOR:
             break
         frame = frame.f_back

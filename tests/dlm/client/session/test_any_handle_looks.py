@@ -10,7 +10,6 @@ import dlm
 from dlm.client.session.any_handle import AnyHandle
 from dlm.client.session.core import states
 from dlm.client.session.core.lock_record import Record
-from dlm.client.session.janitor import janitor
 from dlm.client.session.keeping import verdicts
 from dlm.client.session.with_blocks import sweep_blocks
 from tests.dlm.client.fakes import InThread
@@ -19,6 +18,7 @@ from tests.in_loop import in_loop, turns
 from tests.lab.mutant import FIRST
 from tests.mutation import fails_with, reverted
 from tests.waiting import until
+from vsync.flows.janitor import janitor
 
 KINDS = {
     "lock": lambda locks: locks.lock("x"),

@@ -7,11 +7,11 @@ import pytest
 from dlm.client.session import any_handle
 from dlm.client.session.core.kept import Kept
 from dlm.client.session.core.lock_record import Record
-from dlm.client.session.deadline import Deadline
 from tests.dlm.client.loop_fake import opened
 from tests.dlm.keeping import KeepStage
 from tests.in_loop import in_loop, turns
 from tests.mutation import fails_with, reverted
+from vsync.flows.deadline import Deadline
 
 LOCKS = 40
 

@@ -80,7 +80,7 @@ def test_tasks_that_wait_for_a_local_daemon_log_why_once(tmp_path, caplog, timeo
 
 
 def test_a_try_logs_why_it_waits_and_obeys_its_patience(tmp_path, caplog, monkeypatch):
-    monkeypatch.setattr("dlm.client.session.core.dialer.QUIET_US", 0)
+    monkeypatch.setattr("vsync.flows.dialer.QUIET_US", 0)
     with pytest.raises(dlm.NotConnected):
         dlm.Client(tmp_path / "absent").try_lock("x")
     assert not logged(caplog)  # it has not waited, and the exception says why

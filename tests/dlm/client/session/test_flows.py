@@ -5,16 +5,16 @@ import itertools
 
 import pytest
 
-from dlm.client.session.flows import CANCEL_SCOPE, Cancellation, run
-from dlm.client.session.threads import ThreadDriver
+from dlm.client.session.threads import ThreadLockDriver
 from tests.dlm.client.session.scenarios.steps import Stepper
+from vsync.flows.flow import CANCEL_SCOPE, Cancellation, run
 
 
 @pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")  # interrupted before its first step
 @pytest.mark.parametrize("is_cancelled", [False, True])
 def test_an_interrupt_never_leaves_the_thread_in_a_cancel_scope(is_cancelled):
     """Otherwise Ctrl-C at the end of a campaign would make all later locks of that thread slower."""
-    driver = ThreadDriver()
+    driver = ThreadLockDriver()
     driver.owner()
 
     def campaign():

@@ -10,7 +10,6 @@ import pytest
 
 import dlm
 from dlm.client.session import requests
-from dlm.client.session.deadline import CLOCK
 from dlm.client.session.requests import LockRequest
 from tests.dlm.client.fakes import FakeChannel
 from tests.effort import FRESH_SEED
@@ -18,6 +17,7 @@ from tests.mutation import fails_with, reverted
 from tests.timers import LiveCluster
 from tests.waiting import until
 from vsync.errors import RequestFailed
+from vsync.flows.deadline import CLOCK
 from vsync.service import SharedMemory
 
 CALLERS = ("dlm.client.session.lock_client", "dlm.client.client", "dlm.recipes.lock_object")

@@ -17,8 +17,6 @@ from typing import Any
 from dlm import errors
 from dlm.client.aio.held import AsyncHeld
 from dlm.client.session import refusals
-from dlm.client.session.deadline import TRY_PATIENCE_S, Deadline
-from dlm.client.session.flows import Flow
 from dlm.client.session.session import Session
 from dlm.monitoring.stored_facts import counter_row, key_for
 from dlm.recipes.pins import pauses, sleep, write_and_release
@@ -29,6 +27,8 @@ from tests.lab.locks.programs.program import Program
 from tests.lab.ring.disks.guarantee import Guarantee
 from tests.lab.ring.simulator.host import SimNode
 from vsync.errors import RequestFailed
+from vsync.flows.deadline import TRY_PATIENCE_S, Deadline
+from vsync.flows.flow import Flow
 from vsync.testing.evs_views import Violation
 
 #: What a correct call may raise under faults.

@@ -6,7 +6,6 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 
-from dlm.client.session.flows import Flow
 from dlm.node.service import DlmService
 from dlm.table.copies.stored_facts import STORE
 from tests.lab.locks.facts.calls import Call, Facts
@@ -19,6 +18,7 @@ from tests.lab.locks.rules import FenceRules, HolderRules, TableRules, ValueRule
 from tests.lab.ring.disks.stage import Stage
 from tests.lab.ring.simulator.host import SimNode
 from tests.lab.ring.simulator.machine import SetAside
+from vsync.flows.flow import Flow
 from vsync.service import Service
 from vsync.testing.evs_views import Violation
 from vsync.testing.observations import Noted

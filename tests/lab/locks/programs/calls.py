@@ -19,7 +19,6 @@ from dlm.client.aio.lock import AsyncLock
 from dlm.client.aio.recipes import AsyncElection, AsyncPermit, AsyncTerm
 from dlm.client.session.core.lock_cache import MODES as CACHED
 from dlm.client.session.core.lock_record import WRITERS
-from dlm.client.session.flows import Flow
 from dlm.client.session.handle import LockHandle
 from dlm.protocol.modes import QUECVT_FROM, is_down
 from dlm.types.locks import NO_FLAGS, Flag, Mode
@@ -29,6 +28,7 @@ from tests.lab.locks.programs.names import has_recipes_value
 from tests.lab.locks.programs.process import SECOND, Interrupted
 from tests.lab.locks.programs.program import Program
 from tests.lab.locks.simulated_clients import join_name
+from vsync.flows.flow import Flow
 from vsync.testing.evs_views import Violation
 
 R = TypeVar("R")

@@ -16,9 +16,10 @@ from random import Random
 from typing import Any, TypeVar
 
 from dlm.client.session.core.base_session import Window
-from dlm.client.session.deadline import CLOCK
-from dlm.client.session.flows import CANCEL_SCOPE, Flow, Owner
-from dlm.client.session.janitor import do
+from dlm.client.session.flows import Owner
+from vsync.flows.deadline import CLOCK
+from vsync.flows.flow import CANCEL_SCOPE, Flow
+from vsync.flows.janitor import do
 from vsync.ipc.reply import Signal
 from vsync.testing.evs_views import Violation
 from vsync.testing.virtual_node import Scheduler

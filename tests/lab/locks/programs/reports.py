@@ -21,9 +21,9 @@ from dlm.client.aio.client import AsyncClient
 from dlm.client.aio.lock import AsyncLock
 from dlm.client.aio.recipes import AsyncElection, AsyncSemaphore
 from dlm.client.session.core.lock_record import Record
-from dlm.client.session.flows import Flow
 from dlm.client.session.loss_log import LOCKS_LOG
 from dlm.types.locks import LockReport
+from vsync.flows.flow import Flow
 from vsync.testing.evs_views import Violation
 
 if TYPE_CHECKING:

@@ -8,13 +8,13 @@ import pytest
 import dlm
 from dlm.client.session.core import base_session
 from dlm.client.session.core.base_session import FIRST_SIZE
-from dlm.client.session.deadline import GRACE_S
-from dlm.client.session.flows import Cancellation
 from tests.dlm.client.session.scenarios.steps import Stepper, Strike, strike
 from tests.dlm.keeping import KeepStage
 from tests.lab.locks.swarm.overload.mutants import OF_OVERLOAD
 from tests.mutation import fails_with, named
 from tests.waiting import until
+from vsync.flows.deadline import GRACE_S
+from vsync.flows.flow import Cancellation
 from vsync.ipc.remote.pace import Step
 
 CROWD = 10 * FIRST_SIZE

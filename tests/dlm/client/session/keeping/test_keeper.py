@@ -7,12 +7,12 @@ import pytest
 
 import dlm
 from dlm.client.session.conversion import Conversion
-from dlm.client.session.core.base_session import STOPPING
-from dlm.client.session.deadline import Deadline
 from dlm.client.session.keeping.keeper import Keeper
 from dlm.client.session.keeping.keeps import oldest
 from tests.dlm.keeping import FOREVER, LEASE_S, KeepStage
 from tests.mutation import fails_with, reverted
+from vsync.flows.deadline import Deadline
+from vsync.flows.dialer import STOPPING
 from vsync.testing.evs_views import Violation
 
 

@@ -5,9 +5,9 @@ import contextlib
 import pytest
 
 import dlm
-from dlm.client.session.deadline import GRACE_S
 from dlm.client.session.keeping.moves import Moves
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
+from vsync.flows.deadline import GRACE_S
 
 
 def without_quorum(stage):

@@ -11,9 +11,9 @@ import pytest
 
 import dlm
 from dlm.client.session.connection import Connection
-from dlm.client.session.core.dialer import Dialer
 from tests.dlm.client.session.restarts.site import KEEP_MS, LONG_S
 from tests.waiting import until
+from vsync.flows.dialer import Dialer
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 BEFORE_EXPIRY_S = KEEP_MS / 2000  #: a lock that stays parked causes a timeout

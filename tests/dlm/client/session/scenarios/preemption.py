@@ -16,9 +16,10 @@ from dlm.client.session.keeping import keeper, verdicts
 
 LONGEST_WAIT_S = 10  #: of virtual time
 MOST_POLLS = 100  #: of a worker that does not sleep in between
-_ROOT = Path(dlm.__file__).parent
+_ROOT = Path(dlm.__file__).parents[1]
 _OF_SESSION = "session handle handle_group any_handle requests connection conversion core/* keeping/*"
-_MODULES = [*(f"client/session/{name}" for name in _OF_SESSION.split()), "libdlm/lockspace", "libdlm/lock"]
+_MODULES = [f"dlm/client/session/{name}" for name in _OF_SESSION.split()]
+_MODULES += ["dlm/libdlm/lockspace", "dlm/libdlm/lock", "vsync/flows/dialer"]
 assert all(any(_ROOT.glob(f"{name}.py")) for name in _MODULES), "a module has moved"
 #: The files with state that threads share. Between two of their lines it does not matter where a thread stands.
 SHARED = {str(path) for name in _MODULES for path in _ROOT.glob(f"{name}.py")}

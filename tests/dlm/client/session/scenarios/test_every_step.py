@@ -8,12 +8,12 @@ import pytest
 import dlm
 from dlm.client.base import ClientBase
 from dlm.client.session.core.lock_record import Record
-from dlm.client.session.flows import CANCEL_SCOPE
 from tests.dlm.client.session.scenarios.hosts import LONG_S, kinds_of_hosts
 from tests.dlm.client.session.scenarios.kept_events import Trial
 from tests.dlm.client.session.scenarios.steps import Stepper, Strike, strike
 from tests.effort import FRESH_SEED, effort
 from tests.waiting import until
+from vsync.flows.flow import CANCEL_SCOPE
 
 kind = kinds_of_hosts(remote=True)
 

@@ -16,7 +16,7 @@ from typing import Any
 from vsync.helpers.forked import call_in_child
 from vsync.ipc.thread_start import start_thread
 
-_log = logging.getLogger("dlm")
+_log = logging.getLogger("vsync")
 
 
 class Note(weakref.ref[Any]):
@@ -33,7 +33,7 @@ def do(chore: Note | Callable[[], object]) -> None:
     try:
         chore.sweep() if isinstance(chore, Note) else chore()
     except Exception:  # noqa: BLE001 - nobody could catch it
-        _log.exception("the clean-up of a lock failed")
+        _log.exception("a client's cleanup failed")
 
 
 class Janitor:

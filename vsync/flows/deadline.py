@@ -12,13 +12,13 @@ from typing import SupportsFloat
 from vsync.helpers.timeouts import MAX_SECONDS
 
 Timeout = SupportsFloat | timedelta | None  #: seconds; ``None``: no limit
-Keep = bool | float | timedelta | None  #: see ``dlm.Client``
+
 
 TRY_PATIENCE_S = 5.0  #: how long a request with a time-out of 0 waits for a daemon that runs
 GRACE_S = 1.0  #: how long a reply may take that waits for no other holder
 
 #: The clock of the deadlines that a task makes, in seconds, if its driver does not wait by ``time.monotonic``.
-CLOCK: ContextVar[Callable[[], float] | None] = ContextVar("dlm-clock", default=None)
+CLOCK: ContextVar[Callable[[], float] | None] = ContextVar("vsync-clock", default=None)
 
 
 def checked_timeout(timeout: Timeout) -> float | None:
@@ -37,33 +37,6 @@ def checked_timeout(timeout: Timeout) -> float | None:
     if not 0 <= seconds <= MAX_SECONDS:
         raise ValueError(f"timeout must be None, 0 or a number of seconds up to {MAX_SECONDS}, not {timeout!r}")
     return seconds
-
-
-def checked_max_hold(max_hold: Timeout) -> float | None:
-    """Return the argument ``max_hold`` in seconds, or ``None``. Raises ``ValueError`` or ``TypeError``."""
-    if max_hold is None:
-        return None
-    text = f"max_hold must be None, or a time above 0 and up to {MAX_SECONDS} seconds, not {max_hold!r}"
-    if isinstance(max_hold, bool):
-        raise TypeError(text)
-    try:
-        seconds = checked_timeout(max_hold)
-    except (TypeError, ValueError) as error:
-        raise type(error)(text) from None
-    if seconds == 0:
-        raise ValueError(text)
-    return seconds
-
-
-def checked_keep(keep: Keep) -> bool | float | None:
-    """Return the argument ``keep`` with a time in seconds. Raises ``TypeError`` or ``ValueError``."""
-    if keep is None or isinstance(keep, bool):
-        return keep
-    try:
-        seconds = checked_timeout(keep)
-    except (TypeError, ValueError) as error:
-        raise type(error)(f"keep must be None, True, False or a number of seconds, not {keep!r}") from None
-    return True if seconds is None else seconds or False
 
 
 class Deadline:

@@ -14,24 +14,22 @@ import stat
 import threading
 from abc import ABC, abstractmethod
 from collections.abc import Callable
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, Protocol, TypeVar
 
-from dlm.client.session import refusals
-from dlm.client.session.core.base_session import STOPPING, BaseSession, Changes
-from dlm.client.session.deadline import GRACE_S, Deadline
-from dlm.client.session.flows import Driver, Flow
-from dlm.errors import ForkedProcess, NotConnected
-from vsync.errors import DaemonTooOld, NoRemoteNode, VsyncError
+from vsync.errors import DaemonTooOld, ForkedProcess, NoRemoteNode, NotConnected, VsyncError
+from vsync.flows.deadline import GRACE_S, Deadline
+from vsync.flows.flow import Driver, Flow
 from vsync.helpers.clock import boot_us
 from vsync.helpers.url import parse
 from vsync.ipc import restart_note
 from vsync.ipc.channel import Channel
 from vsync.ipc.reply import Signal
-from vsync.ipc.socket_channel import url_of
+from vsync.ipc.socket_channel import IS_IT_STOPPED, url_of
 
-S = TypeVar("S", bound=BaseSession)
 OnState = Callable[[str, str], object]  #: with the state and the reason
 
+STOPPING = "stopping"  #: a phase of a node; the other one is ``draining``
+SILENT = f"the daemon does not answer; {IS_IT_STOPPED}"
 RETRY_S = 0.05  #: between attempts to reach a daemon that is away
 LONGEST_RETRY_S = 2.0  #: the pause grows to this for remote nodes, whose many clients try simultaneously
 CROWD = 10  #: callers that pause together; more than that pause longer, in proportion to their number
@@ -39,11 +37,39 @@ LASTING = 5  #: attempts that fail for the same cause, before the log names it
 QUIET_US = 2_000_000  #: a call waits so long for a local daemon before the log says why
 REPEAT_US = 60_000_000  #: at least so long until the log names another cause
 
-_log = logging.getLogger("dlm")
+
+class Dialed(Protocol):
+    """What a dialer needs to know of a session."""
+
+    channel: Channel
+    phase: str  #: ``STOPPING`` if the node has announced its stop
+    keep_us: int  #: for how long the node is expected back after that
+    farewell: str  #: why the channel has closed
+    lease: Callable[[], tuple[int, int]]
+
+    @property
+    def closed(self) -> str | None:
+        """``daemon_gone`` or another reason if the session has closed."""
+
+    @property
+    def foreign(self) -> bool:
+        """True in a child of the process that opened the session."""
+
+    def check_open(self) -> None:
+        """Raise ``NotConnected`` if the session has closed."""
+
+
+S = TypeVar("S", bound=Dialed)
 
 
 class Dialer(ABC, Generic[S]):
-    """The part of a ``Connection`` that knows no locks."""
+    """The part of a connection that is the same for locks, groups and replicas."""
+
+    #: Each library has its own exceptions and its own logger.
+    not_connected: type[NotConnected] = NotConnected
+    forked_process: type[Exception] = ForkedProcess
+    logger = "vsync"
+    changed: Signal  #: the session's channel may now be left
 
     def __init__(self, new_channel: Callable[[], Flow[Channel]], reconnect: bool) -> None:
         self.new_channel = new_channel
@@ -53,7 +79,6 @@ class Dialer(ABC, Generic[S]):
         #: True while the node is embedded, and joins its cluster again by itself after a removal.
         self.node_rejoins: Callable[[], bool] = lambda: False
         self._node_runs: Callable[[], bool] | None = None  #: only for an embedded node
-        self.confirms_breaks = True  #: else a broken lock stays until its release, or for the rest of the lease
         self.jitter: Callable[[], float] = _random_fraction
         self.clock_us: Callable[[], int] = boot_us
         self.closed = False  #: by the program
@@ -64,8 +89,6 @@ class Dialer(ABC, Generic[S]):
 
     def _reset(self) -> None:
         """Forget what belongs to another process or event loop."""
-        self.former: set[S] = set()  #: sessions that have ended while the program relied on their locks
-        self.changed = Changes()  #: a lock has ended or moved, or a lease may have changed
         self._back_by = 0  #: a daemon that has stopped in order is expected until then
         self._noted_until = 0  #: the same according to its note, but only for failed attempts to connect
         self._setbacks = 0  #: attempts in a row that have found no node that serves
@@ -106,6 +129,12 @@ class Dialer(ABC, Generic[S]):
     def _news(self, session: S) -> None:
         """A session has begun or ended."""
 
+    def _retire(self, session: S) -> None:
+        """A session is about to be replaced."""
+
+    def _advise(self, error: Exception) -> None:
+        """Extend the message of a failed attempt to open the first session with a local daemon."""
+
     def attach(self, node: Any) -> None:
         """Note what the program has named: a URL, nothing, or a node of its own process."""
         if node is None or isinstance(node, str | os.PathLike):
@@ -134,18 +163,20 @@ class Dialer(ABC, Generic[S]):
         if session is not None and not session.closed:
             return session
         if self.closed:
-            raise NotConnected(
+            raise self.not_connected(
                 "the session was closed by this program; create a new client, or call open() on an AsyncClient"
             )
         if session is not None and session.foreign and (session.channel.local or not self.reconnect):
-            raise ForkedProcess("this client belongs to the parent process; connect again in the child")
+            raise self.forked_process("this client belongs to the parent process; connect again in the child")
         if session is not None and not self.reconnect:
             session.check_open()
         if not await self._try(self._dial, deadline):
-            raise NotConnected(f"{refusals.SILENT}{self._tried()}")
+            raise self.not_connected(f"{SILENT}{self._tried()}")
         if (failure := self._failure) is not None:
             if isinstance(failure, NotConnected) and session is not None and session.closed == "daemon_gone":
-                raise NotConnected(f"{failure} (before that, {session.farewell})", url=failure.url) from failure
+                raise self.not_connected(
+                    f"{failure} (before that, {session.farewell})", url=failure.url
+                ) from failure
             raise failure
         assert self.session is not None
         return self.session
@@ -169,7 +200,7 @@ class Dialer(ABC, Generic[S]):
         if session.closed or session is not self.session:
             return self.session is not None and not self.session.closed
         keeping = GRACE_S if session.keep_us and session.phase else 0  # its locks are about to be kept
-        await session.driver.wait(session.channel.may_leave, deadline.patient().within(keeping), self.changed)
+        await self.background.wait(session.channel.may_leave, deadline.patient().within(keeping), self.changed)
         if session.channel.may_leave():
             await self._try(lambda: self._dial(session), deadline)
         return self.session is not session
@@ -235,7 +266,9 @@ class Dialer(ABC, Generic[S]):
         cause = "the daemon is restarting" if is_planned else str(failure)
         if cause != self._logged_cause:
             self._logged_cause, self._quiet_until = cause, now + (0 if is_planned else REPEAT_US)
-            _log.log(logging.INFO if is_planned else logging.WARNING, "still trying to connect: %s", cause)
+            logging.getLogger(self.logger).log(
+                logging.INFO if is_planned else logging.WARNING, "still trying to connect: %s", cause
+            )
 
     @property
     def is_dialing(self) -> bool:
@@ -250,7 +283,7 @@ class Dialer(ABC, Generic[S]):
     def search(self, session: S) -> None:
         """Try to replace a remote session whose node has been silent, or without a lease, for too long."""
         if self._is_unserved(session) and not (session.closed or self._dialing.locked()):
-            session.driver.spawn(lambda: self._dial(session, is_search=True))
+            self.background.spawn(lambda: self._dial(session, is_search=True))
 
     def _is_unserved(self, session: S) -> bool:
         pace = session.channel.pace
@@ -269,7 +302,7 @@ class Dialer(ABC, Generic[S]):
         try:
             if self.session is None or self.session.closed:
                 if self.session is not None and self.session.closed == "daemon_gone":
-                    self.former.add(self.session)
+                    self._retire(self.session)
                     self.session.channel.close()  # the node ends it first, so that nobody waits behind it
                 self._read_restart_note()  # first: the next daemon may remove it right after this attempt
                 self._begin(await self.new_channel())
@@ -280,7 +313,7 @@ class Dialer(ABC, Generic[S]):
                 await self.close()
         except Exception as error:  # noqa: BLE001 - raised in the callers
             if self.session is None and not self.url:  # a client that had a session has a cluster
-                refusals.suggest_demo(error)
+                self._advise(error)
             self._failure = error
             self.failed_dials += 1
             self._note_setback(error)
@@ -310,7 +343,7 @@ class Dialer(ABC, Generic[S]):
             self._setbacks += 1
             channel.close()
             return
-        self.former.add(session)
+        self._retire(session)
         if self._is_unserved(session):
             session.channel.give_up()
         else:
@@ -339,7 +372,7 @@ class Dialer(ABC, Generic[S]):
         cause = "; ".join(sorted(str(error).replace(": ", "; ").split("; ")))  # the nodes come in any order
         self._cause = cause, 1 + (self._cause[1] if cause == self._cause[0] else 0)
         if self._remote and self._cause[1] == LASTING:
-            _log.warning("still trying to connect: %s", error)
+            logging.getLogger(self.logger).warning("still trying to connect: %s", error)
 
     def expect_restart(self, session: S) -> None:
         """A session is about to end. If its daemon stops gracefully, calls wait for the next one."""

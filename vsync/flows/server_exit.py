@@ -1,0 +1,85 @@
+"""Lets waits obey SIGTERM and Ctrl-C under uvicorn, whose signal handler only sets a flag."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TypeVar
+
+from vsync.errors import NotConnected
+from vsync.flows.deadline import GRACE_S, Deadline
+from vsync.flows.flow import CANCEL_SCOPE, Cancellation, Driver, Flow
+from vsync.helpers.cpython import plain_signal
+
+_R = TypeVar("_R")
+_START_POLL_S = 0.2
+
+
+def server_is_exiting() -> bool:
+    """True if uvicorn has received SIGTERM or SIGINT.
+
+    Its handler only sets a flag. The server then waits for the application's start-up and for all requests, so a
+    call that waits for a daemon would keep the process alive for the whole outage.
+    """
+    return getattr(_server(), "should_exit", False) is True
+
+
+def server_is_starting() -> bool:
+    """True while uvicorn waits for the application's start-up. Not even a second Ctrl-C ends that wait."""
+    handler = plain_signal.getsignal(plain_signal.SIGTERM)  # each request asks, and most programs have no handler
+    return type(handler) is not int and getattr(_server(), "started", None) is False
+
+
+def _server() -> object:
+    return getattr(plain_signal.getsignal(plain_signal.SIGTERM), "__self__", None)
+
+
+class ServerStart:
+    """Ends the calls of a connection that hold up the start of a uvicorn server that has been told to exit.
+
+    Its signal handler wakes nobody, so a worker polls. After the start, a call that waits for a holder continues,
+    because a graceful shutdown lets requests finish.
+    """
+
+    def __init__(self, not_connected: type[NotConnected]) -> None:
+        self._not_connected = not_connected
+        self._calls: dict[Cancellation, Deadline] = {}  #: each has a grace, so that only those that wait are ended
+        self._wake: Callable[[], None] | None = None
+
+    def covers(self, driver: Driver) -> bool:
+        """True if the caller already runs in ``run``."""
+        return _cancellation_of_caller(driver) in self._calls
+
+    async def run(self, driver: Driver, call: Callable[[], Flow[_R]]) -> _R:
+        """Return the result of a call. Raises ``NotConnected`` if the server is to exit first."""
+
+        async def boxed() -> tuple[_R]:
+            return (await call(),)
+
+        outer = _cancellation_of_caller(driver)  # scopes do not nest, so a candidate is stopped instead
+        cancellation = outer or Cancellation()
+        self._wake = self._wake or driver.worker("dlm-server-start", self._poll)
+        try:
+            self._calls[cancellation] = Deadline(GRACE_S)
+            self._wake()
+            result = await (boxed() if outer else cancellation.run(driver, boxed))
+        finally:
+            self._calls.pop(cancellation, None)
+        if result is None:
+            raise self._not_connected(
+                "this call no longer waits, because the server was told to exit during its start"
+            )
+        return result[0]
+
+    def _poll(self) -> float | None:
+        if not (self._calls and server_is_starting()):
+            return None
+        if server_is_exiting():
+            for cancellation, grace in self._calls.copy().items():
+                if grace.over:
+                    cancellation.set()
+        return _START_POLL_S
+
+
+def _cancellation_of_caller(driver: Driver) -> Cancellation | None:
+    scope = CANCEL_SCOPE.get()
+    return scope.cancellation if scope is not None and scope.owner is driver.owner() else None
