@@ -104,7 +104,7 @@ install_programs() {
     fence-agents chromium chromium-driver haproxy postgresql
     strace                                                       # counts the system calls of daemons
     build-essential debhelper pybuild-plugin-pyproject lintian   # tests/packages
-    curl git openssl procps python3-{hatchling,click,cryptography,msgpack,rich,structlog,zmq}
+    curl git openssl procps python3-{hatchling,click,cryptography,msgpack,rich,structlog,tzlocal,zmq}
   )
   command -v node > /dev/null || packages+=(nodejs)
   command -v java > /dev/null || packages+=(default-jre-headless)

@@ -9,6 +9,7 @@ import pickle
 import re
 import shutil
 import signal
+import time
 
 import pytest
 from hypothesis import HealthCheck, settings
@@ -42,6 +43,8 @@ def pytest_configure(config: pytest.Config) -> None:
     # A shell ignores Ctrl-C in a background job, and the programs that tests start would inherit that.
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
+    os.environ["TZ"] = "UTC"  # daily jobs follow the zone of their host
+    time.tzset()
     option, register = config.option, config.pluginmanager.register
     is_worker = hasattr(config, "workerinput")
     register(timers)

@@ -5,6 +5,8 @@ disks. The release writes the record, so the next holder sees either the old rec
 why a value block that a crashed holder has left invalid can still be trusted.
 
 An at-most-once job writes the record before it starts, marked as unfinished, and again when it has succeeded.
+
+Periods of whole days follow the caller's time zone, or else that of the record, so that all hosts agree on the day.
 """
 
 from __future__ import annotations
@@ -14,7 +16,7 @@ import logging
 import os
 import time
 from collections.abc import Awaitable, Callable
-from datetime import timedelta
+from datetime import UTC, timedelta, tzinfo
 from typing import Any, TypeVar
 
 from dlm.client.session import inspection
@@ -24,22 +26,14 @@ from dlm.client.session.held import Held
 from dlm.client.session.lock_client import LockClient
 from dlm.client.session.time_options import Keep
 from dlm.errors import DLMError, InvalidRequest, LockTimeout, PermissionDenied
-from dlm.recipes import pins
+from dlm.protocol.arguments import SMALL_VALUE
+from dlm.recipes import pins, zones
 from dlm.recipes.deferred_bodies import body_in, discard, exhaust, is_deferred, result_of, wrapped_code
 from dlm.recipes.eager import intercepted
 from dlm.recipes.pins import write_and_release
 from dlm.types.locks import Flag, Mode
 from dlm.types.names import name_bytes, name_text
-from dlm.types.periods import (
-    RECORD_SIZE,
-    UNFINISHED,
-    Periods,
-    as_datetime,
-    decode_record,
-    encode_record,
-    is_unfinished,
-    time_text,
-)
+from dlm.types.periods import Periods, decode_record, encode_record, is_unfinished, time_text, zone_in
 from dlm.types.recipe_names import JOB
 from vsync.flows.deadline import GRACE_S, TRY_PATIENCE_S, Deadline, Timeout
 from vsync.helpers.text import one_line
@@ -56,17 +50,24 @@ def _wall_clock() -> float:
     return time.time() + float(os.environ.get(CLOCK_SHIFT) or 0)
 
 
+def periods_of(period: float | timedelta, offset: float | timedelta, tz: str | tzinfo | None) -> Periods:
+    """Convert a program's arguments. Raises ``TypeError`` or ``ValueError``."""
+    return Periods.of(period, offset, None if tz is None else zones.named(tz))
+
+
 class Attempt:
     """One host's attempt to run the job. It belongs to the period in which it is created, however long it waits."""
 
     def __init__(
         self, periods: Periods, clock: Callable[[], float] | None = None, at_most_once: bool = False
     ) -> None:
-        self._periods = periods
+        self._requested = periods
+        self._periods = periods  #: in the zone that applies to the record that was read last
         self._clock = clock or _wall_clock
         self._at_most_once = at_most_once
         self._started = self._now()
         self._previous_record = b""
+        self._zone_name = "UTC"  #: for the record of this run
         self.warning = ""  #: set if the job is skipped although this period's run has not succeeded
 
     def _now(self) -> int:
@@ -78,12 +79,14 @@ class Attempt:
             await pins.set_pin(held, True, deadline, only_asks=True)  # the record may be another user's, or old
             self._warn_if_unfinished(held)
             return False
-        needed = RECORD_SIZE + (len(f" {UNFINISHED}") if self._at_most_once else 0)
+        # A shorter period keeps the recorded zone, or one extra run would move a daily job to UTC.
+        self._zone_name = str(self._periods.zone or zone_in(held.value))
+        needed = len(encode_record(self._started, self._zone_name, self._at_most_once))
         if held._session.value_limit < needed:
             text = f"this periodic job needs a lockspace with a value_limit of at least {needed} bytes"
             raise InvalidRequest(text, rule="E7")
         await pins.set_pin(held, True, deadline)
-        held._period = as_datetime(self._periods.start_of(self._started))
+        held._period = self._periods.start_of(self._started)
         if self._at_most_once:
             await self._record_start(held, deadline)
         return True
@@ -97,7 +100,7 @@ class Attempt:
         self._previous_record = held.value
         try:
             seconds = deadline.patient().within(held._write_limit_s())
-            await held._convert(Mode.EX, seconds, value=self._record(held, f"{UNFINISHED} "))
+            await held._convert(Mode.EX, seconds, value=self._record(held, unfinished=True))
             await held._wait_for_lease(Deadline(TRY_PATIENCE_S))
         except LockTimeout as late:
             self.did_not_start(held)  # or a slow disk would cost the job its period
@@ -186,9 +189,10 @@ class Attempt:
         self._warn_if_unfinished(probe)
         return True
 
-    def _record(self, held: LockHandle, mark: str = "") -> bytes:
+    def _record(self, held: LockHandle, unfinished: bool = False) -> bytes:
         node = held._session.channel.welcome.get("node", {}).get("name", "?")
-        return encode_record(self._started, f"{mark}at node {node}")[: held._session.value_limit]
+        record = encode_record(self._started, self._zone_name, unfinished) + f" at node {node}".encode()
+        return record[: min(held._session.value_limit, SMALL_VALUE)]  # a node accepts that even if short of memory
 
     def _warn_if_unfinished(self, held: LockHandle) -> None:
         if is_unfinished(held.value):
@@ -213,7 +217,36 @@ class Attempt:
                 "Correct the wrong clock; if the record is wrong, remove it with dlm reset-once",
                 code="clock",
             )
-        return self._periods.is_due(last_run, self._started)
+        if not self._requested.are_days:
+            return self._periods.is_due(last_run, self._started)
+        if last_run is None:
+            # An offset without a zone counts from midnight UTC, because its author has chosen it for that.
+            zone = self._requested.zone or (UTC if self._requested.offset else zones.of_host())
+            self._periods = self._requested._replace(zone=zone)
+            return True
+        recorded = self._requested._replace(zone=_recorded_zone(job, held.value))
+        self._periods = self._requested if self._requested.zone else recorded
+        if not self._periods.is_due(last_run, self._started):
+            return False
+        # After a change of the zone, the last run may have had this date although it began on an earlier one.
+        if recorded.number_of(last_run) >= self._periods.number_of(self._started):
+            self.warning = (
+                f"{job} is skipped, because it has already run for {recorded.start_of(last_run).date()} in its "
+                f"previous time zone, {recorded.zone}. To run it again, use dlm reset-once"
+            )
+            return False
+        return True
+
+
+def _recorded_zone(job: str, record: bytes) -> tzinfo:
+    try:
+        return zones.named(zone_in(record))
+    except ValueError:
+        raise InvalidRequest(
+            f"{job} last {one_line(name_text(record))}, but this host does not know that time zone. "
+            "Upgrade its package tzdata; if the record is wrong, remove it with dlm reset-once",
+            code="time_zone",
+        ) from None
 
 
 async def _gets_pinned(client: LockClient[Any], name: bytes) -> bool:
@@ -249,6 +282,7 @@ async def once_per(
     job: Callable[[H], Awaitable[object]],
     *,
     offset: float | timedelta = 0,
+    tz: str | tzinfo | None = None,
     timeout: Timeout = None,
     keep: Keep = None,
     clock: Callable[[], float] | None = None,
@@ -260,7 +294,7 @@ async def once_per(
     See :meth:`dlm.Client.once_per` for the arguments, the result and the exceptions. A cancelled job counts as
     failed.
     """
-    attempt = Attempt(Periods.of(period, offset), clock, at_most_once)
+    attempt = Attempt(periods_of(period, offset, tz), clock, at_most_once)
     return await _offer(self, claims, attempt, name, job, period, timeout, keep, max_hold, awaits=True)
 
 
@@ -341,6 +375,7 @@ async def once_per_in_thread(
     job: Callable[[Held], object],
     *,
     offset: float | timedelta = 0,
+    tz: str | tzinfo | None = None,
     timeout: Timeout = None,
     keep: Keep = None,
     clock: Callable[[], float] | None = None,
@@ -359,7 +394,10 @@ async def once_per_in_thread(
         job: Called as ``job(held)`` with the handle of the lock, whose :attr:`~dlm.Held.period` says for which
             period it runs. If it returns a future, the call waits for it. If it returns a lazy iterator such as
             ``map``, but no cursor or file, the call exhausts it. A failure of either is a failure of the job.
-        offset: Periods are counted from 1970-01-01 00:00 UTC plus this offset, in seconds or as a ``timedelta``.
+        offset: Periods are counted from 1970-01-01 00:00 plus this offset, in seconds or as a ``timedelta``.
+        tz: The time zone for a period of whole days, as a name such as ``"Europe/Berlin"`` or a ``ZoneInfo``. The
+            job's record stores it. The default is the recorded zone, or UTC if the record has none. A job without
+            a record gets the zone of this host, or UTC if it has an ``offset``. All other periods are in UTC.
         timeout: How many seconds to wait for the lock and the disks. ``None`` waits for one period. A number also
             limits the wait for the record of the run, but in an outage not to less than the keep time.
         keep: See :meth:`dlm.Client.acquire`.
@@ -384,11 +422,14 @@ async def once_per_in_thread(
         PermissionDenied: The job belongs to another user.
         InvalidRequest: The last recorded run is in the future (code ``clock``), the value block contains other data
             (code ``mismatch``), the record may be old (``outdated``), most nodes have no state directory
-            (``no_state_dir``), or the lockspace's ``value_limit`` is too small for the record.
+            (``no_state_dir``), this host does not know the recorded zone or the name of its own (``time_zone``), or
+            the lockspace's ``value_limit`` is too small for the record.
+        ValueError: ``period`` or ``offset`` is out of range, or ``tz`` is unknown or given for a period that is not
+            whole days.
         TypeError: ``job`` is not callable, or has returned a coroutine, generator or context manager instead of
             running it. The job remains due, unless it may have begun and runs ``at_most_once``.
     """
-    attempt = Attempt(Periods.of(period, offset), clock, at_most_once)
+    attempt = Attempt(periods_of(period, offset, tz), clock, at_most_once)
     return await _offer(self, claims, attempt, name, job, period, timeout, keep, max_hold, awaits=False)
 
 

@@ -63,7 +63,7 @@ def test_it_has_all_files_and_dependencies(deb, root):
     }
     assert units == {"vsyncd.service": "/usr/bin/vsyncd", "vsync-metrics.service": "/usr/bin/vsync"}
     needed = {re.match(r"(?:py)?([\w-]+)", each)[1] for each in PROJECT["project"]["dependencies"]}
-    depends = re.findall(r"python3-[^,]+", run("dpkg-deb", "--field", deb, "Depends"))
+    depends = re.findall(r"python3-[^,]+|tzdata", run("dpkg-deb", "--field", deb, "Depends"))
     assert {each.split()[0].removeprefix("python3-") for each in depends} == needed
     run(
         "dpkg-checkbuilddeps", "-d", ",".join(depends), ROOT / "configs/debian/control"

@@ -11,6 +11,7 @@ from functools import partial
 import dlm
 from dlm.cli.run.locked_command import LOCK_LOST, NOT_ACQUIRED, LockedCommand, Options
 from dlm.protocol.modes import NAMES
+from dlm.recipes.once import periods_of
 from dlm.types.names import name_bytes, name_text
 from dlm.types.periods import Periods
 from vsync.errors import NotConnected
@@ -27,17 +28,17 @@ belongs to the command.
 The command runs in its own process group, with the environment variables
 DLM_LOCK, DLM_SPACE, DLM_MODE and DLM_FENCE (the fencing token). With
 --once-per, DLM_PERIOD has the start of the period, such as
-2027-01-08T00:00:00Z. Signals are forwarded to the command. A signal that
-arrives before the lock is granted terminates dlm run.
+2027-01-08T00:00:00+01:00, or with Z in UTC. Signals are forwarded to the
+command. A signal that arrives before the lock is granted terminates dlm run.
 
 With --once-per, the command is skipped, silently and with exit code 0, if it
 has already succeeded on any host in the current period. Periods are aligned to
-the clock in UTC. While another host is running the command, dlm run waits for
-up to one period, and takes over if that run fails. If the wait times out, it
-stays silent only if this period's run is in progress. It reports a holder that
-has lost its connection or has outlasted its period, and exits with code 75.
-"dlm show NAME" prints the record of the last run, and "dlm reset-once NAME"
-clears it.
+the clock: whole days in the job's time zone (see --tz), and all others in UTC.
+While another host is running the command, dlm run waits for up to one period,
+and takes over if that run fails. If the wait times out, it stays silent only
+if this period's run is in progress. It reports a holder that has lost its
+connection or has outlasted its period, and exits with code 75. "dlm show NAME"
+prints the record of the last run, and "dlm reset-once NAME" clears it.
 
 A nested dlm run identifies its outer runs through the inherited variable
 DLM_XIDS. It fails immediately if it would wait forever, either for the lock of
@@ -128,7 +129,7 @@ def parse(arguments: Sequence[str]) -> tuple[Options, str | None]:
         parser.error("no command: dlm run NAME -- CMD [ARGUMENT ...]")
     if found["no_fork"] and os.getpid() == 1:
         parser.error("process 1 cannot be killed if its lock is lost: leave out --no-fork")
-    found["periods"] = _periods(parser, found.pop("once_per"), found.pop("period_offset"))
+    found["periods"] = _periods(parser, found.pop("once_per"), found.pop("period_offset"), found.pop("tz"))
     if found["at_most_once"] and not found["periods"]:
         parser.error("--at-most-once needs --once-per")
     if found["periods"] and found["no_fork"]:
@@ -143,11 +144,15 @@ def parse(arguments: Sequence[str]) -> tuple[Options, str | None]:
     return Options(**{**found, "command": tuple(command)}), url
 
 
-def _periods(parser: argparse.ArgumentParser, period: float | None, offset: float | None) -> Periods | None:
+def _periods(
+    parser: argparse.ArgumentParser, period: float | None, offset: float | None, tz: str | None
+) -> Periods | None:
     if period is None and offset is not None:
         parser.error("--period-offset needs --once-per")
+    if period is None and tz is not None:
+        parser.error("--tz needs --once-per")
     try:
-        return None if period is None else Periods.of(period, offset or 0)
+        return None if period is None else periods_of(period, offset or 0, tz)
     except ValueError as error:
         parser.error(f"--once-per: {error}")
 
@@ -276,7 +281,13 @@ def command_line() -> argparse.ArgumentParser:
         help="Skip the command if it has already succeeded on any host in the current period of this length, "
         "such as 15m, 1h or 1d.",
     )
-    time("--period-offset", help="Shift the start of the periods by this time from midnight UTC. Default: 0.")
+    time("--period-offset", help="Shift the start of the periods by this time from midnight. Default: 0.")
+    add(
+        "--tz",
+        metavar="ZONE",
+        help="The time zone for a period of whole days, such as Europe/Berlin. Default: the zone in the job's "
+        "record, or UTC if that has none. A new job gets this host's zone, or UTC with --period-offset.",
+    )
     add(
         "--at-most-once",
         action="store_true",

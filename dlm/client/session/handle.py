@@ -67,7 +67,7 @@ class LockHandle(AnyHandle):
 
     @property
     def period(self) -> datetime:
-        """The start of the period for which a job of :meth:`dlm.Client.once_per` runs, in UTC.
+        """The start of the period for which a job of :meth:`dlm.Client.once_per` runs, in the job's time zone.
 
         This is the period that the cluster records as done. Use it instead of the clock, which is already in a
         later period if the job has taken over late. The handle of any other lock raises ``AttributeError``.

@@ -15,7 +15,7 @@ from tests.timers import LiveCluster
 COSTLY = {
     "asyncio", "click", "cryptography", "difflib", "hashlib", "pathlib", "rich", "shutil", "ssl", "structlog",
     "zmq", "dlm.node", "dlm.table", "vsync.types.node_list", "vsync.service", "vsync.types.settings",
-    "vsync.types.views", "dlm.client.aio",
+    "vsync.types.views", "dlm.client.aio", "tzlocal", "zoneinfo",
 }  # fmt: skip
 FIRST_LOCK = "import dlm\nwith dlm.connect(sys.argv[1]) as locks, locks.lock('name', timeout=60): pass"
 RUN = "from dlm.cli import main\nassert main(['--url', sys.argv[1], 'run', '--once-per', '1h', 'x', 'true']) == 0"

@@ -9,7 +9,6 @@ import pytest
 from dlm.protocol.arguments import SMALL_VALUE, VALUE_LIMIT
 from dlm.protocol.fact_rows import PinRow, packed
 from dlm.protocol.modes import EX, NL
-from dlm.types.periods import UNFINISHED, encode_record
 from tests.dlm.bus import LEASE, Bus
 from tests.dlm.sharing_users import ANN, ANN_TOO, BOB, ROOT, taken
 from vsync.service import Credentials
@@ -239,8 +238,7 @@ def test_a_block_may_keep_its_size_and_may_grow_below_the_threshold(verb, percen
 
 def test_the_records_of_jobs_and_counters_are_always_written():
     bus = Writers(99)
-    longest = encode_record(2**52, f"{UNFINISHED} at node {'n' * 63}")
-    assert all("fence" in bus.write("convert", size, h=2) for size in (len(str(-(2**256))), len(longest)))
+    assert all("fence" in bus.write("convert", size, h=2) for size in (len(str(-(2**256))), SMALL_VALUE))
     assert bus.write("convert", SMALL_VALUE + 1, h=2) == "too_many"
 
 

@@ -5,7 +5,6 @@ import contextlib
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
 from unittest import mock
-from zoneinfo import ZoneInfo
 
 import pytest
 
@@ -13,7 +12,7 @@ import dlm
 from dlm.monitoring import one_lock
 from dlm.table.grants.pins import Purpose
 from dlm.testing.clusters import MemoryCluster
-from dlm.types.periods import Periods, decode_record
+from dlm.types.periods import decode_record
 from dlm.types.recipe_names import pinned_for
 from tests.in_loop import in_loop
 from vsync.flows.flow import run
@@ -133,16 +132,6 @@ async def test_one_task_takes_over_from_a_cancelled_one(locks, cluster):
         assert sum(await others) == 1
         assert not runs(locks, 0)
         assert await client.reset_once("job")
-
-
-@pytest.mark.parametrize(
-    ("zone", "hour", "offset", "skipped"),
-    [("Europe/Berlin", 3, 0, 0), ("Europe/London", 0, 0, 1), ("Europe/London", 0, 12 * HOUR, 0)],
-)
-def test_daylight_saving_time_skips_a_day_only_if_it_moves_the_start_across_a_boundary(zone, hour, offset, skipped):
-    first, periods = datetime(2030, 1, 1, hour, 30, tzinfo=ZoneInfo(zone)), Periods.of(DAY, offset)
-    starts = [int((first + timedelta(days=day)).timestamp()) * 10**6 for day in range(365)]
-    assert list(map(periods.is_due, starts, starts[1:])).count(False) == skipped
 
 
 def test_the_format_of_the_record_is_fixed():

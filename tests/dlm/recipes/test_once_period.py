@@ -8,7 +8,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from dlm.types.periods import Periods, as_datetime, decode_record
+from dlm.types.periods import Periods, decode_record
 
 DAY = timedelta(days=1)
 NOON = datetime(2027, 1, 8, 12, tzinfo=UTC)
@@ -54,5 +54,5 @@ def test_a_command_gets_the_recorded_period(dlm_cluster):
     run = [sys.executable, "-m", "dlm", "--url", dlm_cluster.url(), "run", "--once-per", "1h", "j"]
     told = subprocess.check_output([*run, "--", "printenv", "DLM_PERIOD"], text=True)
     with dlm_cluster.connect().lock("j") as held:
-        start = as_datetime(Periods.of(3600).start_of(decode_record(held.value)))
+        start = Periods.of(3600).start_of(decode_record(held.value))
     assert told == f"{start:%Y-%m-%dT%H}:00:00Z\n"

@@ -37,6 +37,8 @@ EXPECTED = (
     errors.SpaceBusy, errors.SpaceExists, errors.LockCancelled,
 )  # fmt: skip
 DAY = 86_400  #: the period of all jobs, so each runs once unless it is reset
+#: The zones of the jobs, each with its noon of 2 January 1970. No change of the zone repeats that day.
+NOONS = (("UTC", DAY + 12 * 3600), ("Asia/Tokyo", DAY + 3 * 3600), ("Pacific/Honolulu", DAY + 22 * 3600))
 RAN = "ran"
 
 
@@ -226,7 +228,7 @@ class Call:
             if name.startswith("c"):
                 await self._client.counter(name).add(0)
             else:
-                await self._client.once_per(name, DAY, fail, clock=lambda: DAY)
+                await self._client.once_per(name, DAY, fail, tz="UTC", clock=lambda: DAY)
             await fail()
         except errors.PermissionDenied:
             facts.met["stranger refused"] += 1
@@ -253,9 +255,9 @@ class Call:
                 self._confirmed(early)
             await self._program.process.sleep(self._rng.randint(1, 2_000))
 
-        keep = self._rng.random() < 0.8
+        keep, (zone, noon) = self._rng.random() < 0.8, NOONS[self.now % len(NOONS)]
         if await self._client.once_per(
-            self.name, DAY, job, keep=keep, clock=lambda: DAY, at_most_once=at_most_once
+            self.name, DAY, job, tz=zone, keep=keep, clock=lambda: noon, at_most_once=at_most_once
         ):
             self._facts.met["job ran"] += 1
             self._confirmed(runs[0])

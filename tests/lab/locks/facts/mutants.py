@@ -6,6 +6,7 @@ from dlm.node.facts import Storing
 from dlm.node.locks import deferred_replies
 from dlm.node.operators.fact_installs import FactInstalls
 from dlm.node.transitions import Transitions
+from dlm.recipes.once import Attempt
 from dlm.table.copies import surviving_state
 from dlm.table.copies.keep_time import KeepTime
 from dlm.table.facts import Facts, installation, lineage
@@ -64,6 +65,10 @@ MUTANTS = (
         (Storing._write, "lineage_of(facts.rows).ring", "0"), is_scripted=True),
     Mutant("a majority replaces recovered facts without a doubt", "FACT-LOST",
         (lineage.overtakes, FIRST, "return False"), needs=episodes("overtake")),
+    # time zones
+    Mutant("a change of the zone repeats the recorded day", "FACT-LOST",
+        (Attempt._is_due, "if recorded.number_of(last_run) >=", "if False and 0 >="),
+        needs=lambda plan: "job" in plan.calls),
     # INSTALL
     Mutant("a locked value is replaced", "FACT-LOST",
         (installation._put_pin, " or any(who != PIN for who in resource.locks)", ""),
