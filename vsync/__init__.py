@@ -45,9 +45,9 @@ from vsync.helpers.late_import import late_import as _late_import
 if TYPE_CHECKING:
     from vsync.client.aio import AsyncClient, AsyncGroup, AsyncGroupWatch
     from vsync.client.client import Client
+    from vsync.client.connect import connect
     from vsync.client.events import ClusterView, Message, NodeLife, Part, Process, View
     from vsync.client.group import Group
-    from vsync.client.planned_restart import connect
     from vsync.client.watch import GroupWatch
     from vsync.replicas.admin import delete_state
     from vsync.replicas.aio import AsyncReplica
@@ -95,7 +95,7 @@ _HOME = {
     "Timing": "vsync.types.timing",
     "TransportConfig": "vsync.transport.config",
     "View": "vsync.client.events",
-    "connect": "vsync.client.planned_restart",
+    "connect": "vsync.client.connect",
     "delete_state": "vsync.replicas.admin",
     "load_key": "vsync.transport.cluster_key",
 }

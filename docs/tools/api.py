@@ -18,8 +18,8 @@ PUBLIC = {f"{each.__name__}.{name}": getattr(each, name) for each in PACKAGES fo
 #: Classes that a program instantiates, as it does their asyncio counterparts. Other constructors are internal.
 CONSTRUCTED = {
     "dlm.Client", "dlm.FencedResource", "dlm.Lockspace", "dlm.testing.clusters.DaemonCluster",
-    "dlm.testing.clusters.MemoryCluster", "vsync.AsyncClient", "vsync.ClusterConfig", "vsync.Node", "vsync.Peer",
-    "vsync.Replica", "vsync.ReplicatedDict", "vsync.Timing", "vsync.TransportConfig",
+    "dlm.testing.clusters.MemoryCluster", "vsync.AsyncClient", "vsync.Client", "vsync.ClusterConfig", "vsync.Node",
+    "vsync.Peer", "vsync.Replica", "vsync.ReplicatedDict", "vsync.Timing", "vsync.TransportConfig",
 }  # fmt: skip
 
 

@@ -44,8 +44,14 @@ class Dialed(Protocol):
     channel: Channel
     phase: str  #: ``STOPPING`` if the node has announced its stop
     keep_us: int  #: for how long the node is expected back after that
-    farewell: str  #: why the channel has closed
-    lease: Callable[[], tuple[int, int]]
+
+    @property
+    def farewell(self) -> str:
+        """Why the channel has closed."""
+
+    @property
+    def lease(self) -> Callable[[], tuple[int, int]]:
+        """The channel's ``lease_deadline``."""
 
     @property
     def closed(self) -> str | None:
@@ -84,6 +90,8 @@ class Dialer(ABC, Generic[S]):
         self.closed = False  #: by the program
         self.session: S | None = None  #: the latest one; it may have ended
         self.on_state: list[OnState] = []
+        self.target: Any = None  #: see ``attach``
+        self.name: str | None = None  #: of the client, for operators
         self.url = ""  #: of remote nodes, for messages
         self._socket = ""  #: of a local daemon
 
@@ -120,7 +128,7 @@ class Dialer(ABC, Generic[S]):
 
     @abstractmethod
     async def close(self) -> None:
-        """End all locks, then the channel."""
+        """Close the session, and open no other."""
 
     @abstractmethod
     def _new_session(self, channel: Channel) -> S: ...
@@ -137,6 +145,7 @@ class Dialer(ABC, Generic[S]):
 
     def attach(self, node: Any) -> None:
         """Note what the program has named: a URL, nothing, or a node of its own process."""
+        self.target = node
         if node is None or isinstance(node, str | os.PathLike):
             self.url = url_of(node) if url_of(node).startswith("vsync://") else ""
             with contextlib.suppress(VsyncError):  # the first attempt to connect reports it

@@ -19,6 +19,17 @@ from vsync.ipc.reply import Signal
 RETRY_S = 0.05  #: after an exception in a worker, such as that of a signal handler; it may be watching a lease
 
 
+class CancellableFuture(asyncio.Future[Any]):
+    """Reports its cancellation immediately. Another task could run before a callback of the future does."""
+
+    on_cancel: Callable[[], None] | None = None
+
+    def cancel(self, msg: Any = None) -> bool:
+        if self.on_cancel is not None:
+            self.on_cancel()
+        return super().cancel(msg)
+
+
 class LoopDriver:
     """A ``Driver`` that suspends the calling task. It belongs to the running event loop."""
 
@@ -31,7 +42,13 @@ class LoopDriver:
         self._pid = os.getpid()
         self._running: set[asyncio.Future[Any]] = set()
 
-    async def wait(self, ready: Callable[[], object], timeout: float | None, *signals: Signal) -> bool:
+    async def wait(
+        self,
+        ready: Callable[[], object],
+        timeout: float | None,
+        *signals: Signal,
+        on_cancel: Callable[[], None] | None = None,
+    ) -> bool:
         if (scope := CANCEL_SCOPE.get()) is not None:
             ready, signals = scope.extend(self.owner(), ready, signals)
         limit = None if timeout is None else self._loop.time() + timeout
@@ -39,12 +56,22 @@ class LoopDriver:
             rest = None if limit is None else limit - self._loop.time()
             if rest is not None and rest <= 0:
                 return False
-            await self._sleep(ready, rest, signals)
+            await self._sleep(ready, rest, signals, on_cancel)
         return True
 
-    async def _sleep(self, ready: Callable[[], object], rest: float | None, signals: tuple[Signal, ...]) -> None:
+    async def _sleep(
+        self,
+        ready: Callable[[], object],
+        rest: float | None,
+        signals: tuple[Signal, ...],
+        on_cancel: Callable[[], None] | None,
+    ) -> None:
         loop = asyncio.get_running_loop()  # another one if an election resigns from there
-        woken = loop.create_future()
+        if on_cancel is None:
+            woken = loop.create_future()
+        else:
+            woken = reporting = CancellableFuture(loop=loop)
+            reporting.on_cancel = on_cancel
 
         def wake() -> None:
             if loop_or_none() is not loop:

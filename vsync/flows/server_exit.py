@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
 from vsync.errors import NotConnected
@@ -11,7 +11,7 @@ from vsync.flows.flow import CANCEL_SCOPE, Cancellation, Driver, Flow
 from vsync.helpers.cpython import plain_signal
 
 _R = TypeVar("_R")
-_START_POLL_S = 0.2
+_POLL_S = 0.2
 
 
 def server_is_exiting() -> bool:
@@ -31,6 +31,32 @@ def server_is_starting() -> bool:
 
 def _server() -> object:
     return getattr(plain_signal.getsignal(plain_signal.SIGTERM), "__self__", None)
+
+
+def has_server() -> bool:
+    """True if uvicorn handles this process's signals."""
+    return hasattr(_server(), "should_exit")
+
+
+async def wait_unless_exiting(
+    wait: Callable[[float | None], Awaitable[bool]],
+    timeout: float | None,
+    error: type[NotConnected] = NotConnected,
+    is_stuck: Callable[[], bool] = lambda: True,
+) -> bool:
+    """Return ``wait(timeout)``, which waits for the cluster. Raise ``error`` instead of delaying the server's exit.
+
+    Each wait has a grace, so that the calls of a graceful shutdown succeed while the cluster is available.
+    """
+    if not has_server():
+        return await wait(timeout)
+    deadline, grace = Deadline(timeout), Deadline(GRACE_S)
+    while not await wait(deadline.within(_POLL_S)):
+        if deadline.over:
+            return False
+        if grace.over and server_is_exiting() and is_stuck():
+            raise error("this call no longer waits for the cluster, because the server was told to exit")
+    return True
 
 
 class ServerStart:
@@ -77,7 +103,7 @@ class ServerStart:
             for cancellation, grace in self._calls.copy().items():
                 if grace.over:
                     cancellation.set()
-        return _START_POLL_S
+        return _POLL_S
 
 
 def _cancellation_of_caller(driver: Driver) -> Cancellation | None:

@@ -20,7 +20,13 @@ class ThreadDriver:
         janitor.start()
         self.later = janitor.later
 
-    async def wait(self, ready: Callable[[], object], timeout: float | None, *signals: Signal) -> bool:
+    async def wait(
+        self,
+        ready: Callable[[], object],
+        timeout: float | None,
+        *signals: Signal,
+        on_cancel: Callable[[], None] | None = None,
+    ) -> bool:
         if (scope := CANCEL_SCOPE.get()) is not None:
             ready, signals = scope.extend(self.owner(), ready, signals)
         return wait_until(ready, timeout, *signals)

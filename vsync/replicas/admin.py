@@ -12,8 +12,10 @@ from typing import Any, NamedTuple
 import msgpack
 
 from vsync.client.client import Client, Embedded, connect
-from vsync.errors import RequestFailed, SnapshotError
+from vsync.errors import NotConnected, RequestFailed, SnapshotError
+from vsync.flows.server_exit import server_is_exiting
 from vsync.helpers.timeouts import countdown, seconds_to_wait
+from vsync.ipc.channel import Channel
 from vsync.replicas.importing import exported, stream
 from vsync.replicas.link import FIRST_PAUSE_S, LONGEST_PAUSE_S, NOWHERE, Answer, Place
 from vsync.replicas.offers import Reach
@@ -51,20 +53,24 @@ def delete_state(
         remedy = "with asyncio, await asyncio.to_thread(vsync.delete_state, url, name)"
         raise TypeError(f"expected a blocking vsync.Client, a Node or a URL, not {type(node).__name__}; {remedy}")
     with contextlib.nullcontext(node) if isinstance(node, Client) else connect(node) as client:
-        rest = countdown(timeout)
-        generation = tuple(ask(client, "delete", {"group": name}, timeout)["generation"])
-        ask(client, "delete", {"group": name, "generation": generation}, rest())
+        rest, channel = countdown(timeout), client._session().channel
+        generation = tuple(_ask(channel, "delete", {"group": name}, timeout)["generation"])
+        _ask(channel, "delete", {"group": name, "generation": generation}, rest())
         return generation != NOWHERE
 
 
 def ask(client: Client, verb: str, args: Answer, timeout: float | None, delays: tuple[str, ...] = _DELAYS) -> Any:
     """Send a request, and repeat it for as long as the node says to wait."""
+    return _ask(client.channel, verb, args, timeout, delays)
+
+
+def _ask(
+    channel: Channel, verb: str, args: Answer, timeout: float | None, delays: tuple[str, ...] = _DELAYS
+) -> Any:
     rest, pause, why = countdown(timeout), FIRST_PAUSE_S, ""
     while True:
         try:
-            return client.channel.call(
-                "states", verb, args, None if rest() is None else max(rest() or 0, LONGEST_PAUSE_S)
-            )
+            return channel.call("states", verb, args, None if rest() is None else max(rest() or 0, LONGEST_PAUSE_S))
         except RequestFailed as error:
             if error.code not in delays:
                 raise
@@ -73,6 +79,8 @@ def ask(client: Client, verb: str, args: Answer, timeout: float | None, delays: 
             why = "its node is partitioned, or most disks are slow; see vsync check"
         if rest() == 0:
             raise TimeoutError(f"the nodes have not answered within {seconds_to_wait(timeout):g} s: {why}")
+        if pause == LONGEST_PAUSE_S and server_is_exiting():
+            raise NotConnected(f"this call no longer waits, because the server was told to exit: {why}")
         time.sleep(pause)
         pause = min(2 * pause, LONGEST_PAUSE_S)
 

@@ -4,17 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import inspect
 from collections.abc import Callable, Coroutine, Iterable
 from functools import partial
 from typing import Any, Self
 
-from vsync.client.aio import AsyncClient, Embedded
+from vsync.client.aio import AsyncClient, AsyncGroup, Embedded, LoopConnection
 from vsync.client.inbox import Inbox
 from vsync.client.session_groups import FINISH_S
 from vsync.errors import VsyncError
+from vsync.flows.loop import CancellableFuture, LoopDriver
 from vsync.helpers.timeouts import seconds_to_wait
-from vsync.ipc.reply import Signal
 from vsync.replicas.base import BaseReplica, result_of
 from vsync.replicas.driver.environment import Event, ProcessRuntime
 from vsync.replicas.driver.flows import Driver
@@ -25,16 +24,8 @@ from vsync.replicas.link import Machine
 TURN_S = 0.005  #: after handling events for so long, the replica lets other tasks run
 
 
-class _Answer(asyncio.Future[Any]):
-    """The result of a call, or the end of a wait."""
-
-    on_cancel: Callable[[], None] | None = None
-
-    def cancel(self, msg: Any = None) -> bool:
-        """Withdraw the call now. The replica's task could send it before a callback of this future runs."""
-        if self.on_cancel is not None:
-            self.on_cancel()
-        return super().cancel(msg)
+class _Answer(CancellableFuture):
+    """The result of a submitted write."""
 
     def settle(self, result: Any, error: Exception | None) -> None:
         self.on_cancel = None  # it holds the write
@@ -45,46 +36,19 @@ class _Answer(asyncio.Future[Any]):
             self.set_result(result) if error is None else self.set_exception(error)
 
 
-class _LoopRuntime(ProcessRuntime):
+class _LoopRuntime(LoopDriver, ProcessRuntime):
     """Its waits suspend the calling task."""
 
     cancellation = (asyncio.CancelledError,)
 
     def __init__(self) -> None:
-        self._loop = asyncio.get_running_loop()
+        super().__init__()
         self.tasks: list[asyncio.Task[object]] = []  #: the loop itself has only weak references to them
         self._turn_ends = 0.0
         self._is_drained = False  #: the last ``take`` has found no event, so no batch of messages is half read
 
-    def spawn(self, flow: Coroutine[Any, Any, object]) -> None:
+    def start(self, flow: Coroutine[Any, Any, object]) -> None:
         self.tasks.append(self._loop.create_task(flow, name="vsync-replica"))
-
-    def post(self, function: Callable[[], None]) -> None:
-        with contextlib.suppress(RuntimeError):  # the loop is closed, so no task can be woken
-            self._loop.call_soon_threadsafe(function)
-
-    async def wait(
-        self, ready: Callable[[], object], timeout: float | None, signal: Signal,
-        on_cancel: Callable[[], None] | None = None,
-    ) -> bool:  # fmt: skip
-        """``asyncio.timeout`` would not do: before Python 3.11.3, it fails in a task that has been cancelled."""
-        if ready():
-            return True
-        woken = _Answer(loop=self._loop)
-        woken.on_cancel = on_cancel
-
-        def check() -> None:
-            if ready():
-                woken.settle(True, None)
-
-        timer = None if timeout is None else self._loop.call_later(timeout, woken.settle, False, None)
-        signal.listeners.add(check)
-        try:
-            return bool(await woken or ready())
-        finally:
-            signal.listeners.discard(check)
-            if timer is not None:
-                timer.cancel()
 
     async def take(self, inbox: Inbox, timeout: float | None) -> Event | None:
         if self._is_drained and not inbox._has_events():
@@ -122,7 +86,7 @@ class AsyncReplica(BaseReplica):
         version: int = 0,
         snapshot: SnapshotPath = None,
     ) -> None:
-        if not isinstance(client, Embedded) and not inspect.iscoroutinefunction(getattr(client, "join", None)):
+        if not isinstance(client, AsyncClient | Embedded | LoopConnection):
             raise TypeError(f"expected a vsync.AsyncClient or a vsync.Node, not {type(client).__name__}")
         super().__init__(name, Machine(apply, save, load), permissions, reconnect, version, snapshot)
         self._client = client
@@ -130,25 +94,15 @@ class AsyncReplica(BaseReplica):
     async def open(self) -> Self:
         """Join the group, and return this replica. ``async with`` calls this method for you.
 
+        It waits for the daemon like the constructor of :class:`~vsync.Replica`.
         It raises the exceptions of :meth:`vsync.AsyncClient.join`, and :exc:`~vsync.VsyncError` if the replica has
         been opened before. With ``snapshot``, it also raises those of :class:`~vsync.Replica` for that file.
         """
         if self._running is not None:
             raise VsyncError("a replica can be opened only once; create a new one")
-        runtime, options = _LoopRuntime(), self._options()
-        owned = isinstance(self._client, Embedded)  # then the replica has a session of its own
-        client = self._client if not isinstance(self._client, Embedded) else await AsyncClient(self._client).open()
-        try:
-            group = await client.join(self.name, options.data, permissions=options.permissions)
-        except BaseException:
-            if owned:
-                client._disconnect()
-            raise
-        self._running = driver = Driver(runtime, group, client._redial, options)
-        if owned:
-            driver.ended.then(client._disconnect)
-        runtime.spawn(driver.run())
-        runtime.tasks[0].add_done_callback(partial(_stop_if_never_started, driver))
+        runtime = _LoopRuntime()
+        await self._open(self._client, LoopConnection, AsyncGroup, runtime)
+        runtime.tasks[0].add_done_callback(partial(_stop_if_never_started, self._driver))
         return self
 
     async def write(

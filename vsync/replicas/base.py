@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 from typing import Any
 
+from vsync.client.connection import Connection
+from vsync.client.membership import Membership
 from vsync.errors import Diverged, NotMember
 from vsync.helpers.timeouts import seconds_to_wait
 from vsync.ipc.reply import Reply
+from vsync.replicas.driver.environment import Runtime
 from vsync.replicas.driver.flows import Driver
 from vsync.replicas.driver.steps import Calls, Options, check_version, plain
 from vsync.replicas.importing import SnapshotPath
@@ -78,6 +82,24 @@ class BaseReplica:
                 f"the replica of {self.name!r} is not open: use it in `async with`, or await its open()"
             )
         return self._running
+
+    async def _open(
+        self, node: Any, new_connection: Callable[[Any, None], Connection], kind: type[Membership], runtime: Runtime
+    ) -> None:
+        """Join the group and start. Unless ``node`` is a client, the replica has a connection of its own."""
+        options, shared = self._options(), getattr(node, "_connection", None)
+        connection = shared or (node if isinstance(node, Connection) else new_connection(node, None))
+        join = connection.join_patiently if options.reconnect else connection.join
+        try:
+            group = await join(kind, self.name, options.data, options.permissions)
+            self._running = driver = Driver(runtime, group, connection, options)
+        except BaseException:
+            if shared is None:
+                connection.close_now()
+            raise
+        if shared is None:
+            driver.ended.then(connection.close_now)
+        runtime.start(driver.run())
 
     async def _write(self, data: bytes, timeout: float | None, version: int = 0, shrinks: bool = False) -> Reply:
         self._check_caller()

@@ -9,8 +9,8 @@ from typing import Any, Self
 
 from vsync.client.session_groups import FINISH_S
 from vsync.errors import ResultLost
+from vsync.flows.flow import run
 from vsync.helpers.timeouts import countdown
-from vsync.ipc.reply import run_blocking
 from vsync.replicas.base import BaseReplica, result_of
 from vsync.replicas.driver.steps import MAX_WRITE, Calls, plain
 from vsync.replicas.entries import (
@@ -164,7 +164,7 @@ class ReplicatedDict(BaseDict):
         Raises:
             NotMember: The dictionary was closed before it had received the state.
         """
-        return run_blocking(self._copy(timeout))
+        return run(self._copy(timeout))
 
     def keys(self, *, timeout: float | None = None) -> KeysView[Key]:
         """Return a snapshot of the keys."""
@@ -183,7 +183,7 @@ class ReplicatedDict(BaseDict):
 
     def set(self, key: Key, value: Any, *, timeout: float | None = None) -> None:
         """Set ``key`` to ``value``, and wait until the write is confirmed."""
-        run_blocking(self._apply(change(key, value), timeout))
+        run(self._apply(change(key, value), timeout))
 
     def submit(self, key: Key, value: Any) -> Future[bool]:
         """Set ``key`` to ``value`` without waiting for the confirmation.
@@ -195,7 +195,7 @@ class ReplicatedDict(BaseDict):
 
     def delete(self, key: Key, *, timeout: float | None = None) -> bool:
         """Remove ``key``, and return whether it existed."""
-        return run_blocking(self._write(change(key, MISSING), timeout))
+        return run(self._write(change(key, MISSING), timeout))
 
     def compare_and_set(self, key: Key, expected: Any, value: Any, *, timeout: float | None = None) -> bool:
         """Atomically set a key if it currently has the expected value.
@@ -209,7 +209,7 @@ class ReplicatedDict(BaseDict):
         Returns:
             ``True`` if the key had the expected value and was updated, otherwise ``False``.
         """
-        return run_blocking(self._compare_and_set(key, expected, value, timeout))
+        return run(self._compare_and_set(key, expected, value, timeout))
 
     def update(
         self, other: Source | ReplicatedDict | None = None, /, *, timeout: float | None = None, **entries: Any
@@ -227,11 +227,11 @@ class ReplicatedDict(BaseDict):
             TypeError: A key or value cannot be stored. Or ``timeout`` could be mistaken for a key, because the call
                 has keyword entries or lacks ``other``.
         """
-        run_blocking(self._update(other, entries, timeout))
+        run(self._update(other, entries, timeout))
 
     def clear(self, *, timeout: float | None = None) -> None:
         """Atomically remove all keys, and wait until the write is confirmed."""
-        run_blocking(self._apply(CLEAR, timeout))
+        run(self._apply(CLEAR, timeout))
 
     def resume(self, *, timeout: float | None = None) -> None:
         """After :exc:`~vsync.StateLost`, continue from the best available copy, in a new generation."""

@@ -3,31 +3,26 @@
 from __future__ import annotations
 
 import contextlib
-import inspect
 import threading
 from collections.abc import Callable, Coroutine, Iterable
 from concurrent.futures import Future
-from typing import Any, Protocol, Self, cast
+from typing import Any, Self
 
+from vsync.client.client import Client, Embedded, ThreadConnection
 from vsync.client.group import Group
 from vsync.client.inbox import Inbox
-from vsync.client.redial import ThreadRedial
 from vsync.client.session_groups import FINISH_S
 from vsync.errors import VsyncError
+from vsync.flows.flow import run
+from vsync.flows.threads import ThreadDriver
 from vsync.helpers.timeouts import countdown, seconds_to_wait
-from vsync.ipc.reply import Signal, run_blocking, wait_until
 from vsync.replicas.base import BaseReplica, result_of
 from vsync.replicas.driver.environment import Event, ProcessRuntime
-from vsync.replicas.driver.flows import Driver
 from vsync.replicas.driver.steps import Calls
 from vsync.replicas.importing import SnapshotPath
 from vsync.replicas.link import Machine
 
-
-class Joins(Protocol):
-    """A ``Client`` or a ``Node``."""
-
-    def join(self, group: str, data: bytes | str | None = None, *, permissions: int | None = None) -> Group: ...
+Joins = Client | Embedded
 
 
 class _Write(Future[Any]):
@@ -41,23 +36,17 @@ class _Write(Future[Any]):
         self.set_result(result) if error is None else self.set_exception(error)
 
 
-class _ThreadRuntime(ProcessRuntime):
+class _ThreadRuntime(ThreadDriver, ProcessRuntime):
     """Its waits block the calling thread."""
 
     thread: threading.Thread  #: the replica's own
 
-    def spawn(self, flow: Coroutine[Any, Any, object]) -> None:
+    def start(self, flow: Coroutine[Any, Any, object]) -> None:
         self.thread = threading.Thread(target=_run_quietly, args=(flow,), name="vsync-replica", daemon=True)
         self.thread.start()
 
     def is_own_thread(self) -> bool:
         return threading.get_ident() == self.thread.ident and self.thread.is_alive()  # later threads reuse the id
-
-    async def wait(
-        self, ready: Callable[[], object], timeout: float | None, signal: Signal,
-        on_cancel: Callable[[], None] | None = None,
-    ) -> bool:  # fmt: skip
-        return wait_until(ready, timeout, signal)
 
     async def take(self, inbox: Inbox, timeout: float | None) -> Event | None:
         return inbox._take(timeout)
@@ -65,7 +54,7 @@ class _ThreadRuntime(ProcessRuntime):
 
 def _run_quietly(flow: Coroutine[Any, Any, object]) -> None:
     with contextlib.suppress(BaseException):  # the driver has logged it, and the calls raise it
-        run_blocking(flow)
+        run(flow)
 
 
 class Replica(BaseReplica):
@@ -74,8 +63,9 @@ class Replica(BaseReplica):
     The first member creates the state from its ``save``. It then lasts until :func:`~vsync.delete_state`.
 
     The constructor joins the process group of the same name, and raises the same exceptions as
-    :meth:`vsync.Client.join`. The state arrives later, through ``load``; call :meth:`~vsync.Replica.sync` to wait
-    for it. Leaving the ``with`` block closes the replica.
+    :meth:`vsync.Client.join`. Like a lock, it first waits for a daemon that is unavailable, unless that was never
+    set up or uvicorn has been told to exit. The state arrives later, through ``load``; call
+    :meth:`~vsync.Replica.sync` to wait for it. Leaving the ``with`` block closes the replica.
 
     The replica's own thread calls ``apply``, ``save`` and ``load``. Call the replica's methods from any other
     thread. Calls wait while this member has no state or its node has no quorum.
@@ -101,7 +91,7 @@ class Replica(BaseReplica):
             exception, the replica falls back to the previous checkpoint.
         permissions: The permissions of a new state, which belongs to this user and group. The default is
             ``0o660``. If the state exists with other ones, the replica is refused.
-        reconnect: If false, the replica stops when it loses its connection.
+        reconnect: If false, the replica does not wait for its daemon, and stops when it loses its connection.
         version: The highest version of writes that ``apply`` understands.
         snapshot: A snapshot file of an earlier release or an export, or a directory with snapshot files. If the
             nodes do not have the state yet, calls raise ``StateLost`` until :meth:`resume` has imported the newest
@@ -127,21 +117,14 @@ class Replica(BaseReplica):
         version: int = 0,
         snapshot: SnapshotPath = None,
     ) -> None:
-        if isinstance(node, str | bytes) or not hasattr(node, "join") or inspect.iscoroutinefunction(node.join):
+        if not isinstance(node, Client | Embedded | ThreadConnection):
             remedy = "with asyncio, use AsyncReplica or AsyncReplicatedDict"
             raise TypeError(
                 f"expected a client from vsync.connect() or a Node, not {type(node).__name__}; {remedy}"
             )
         super().__init__(name, Machine(apply, save, load), permissions, reconnect, version, snapshot)
-        options = self._options()
-        group = node.join(name, options.data, permissions=permissions)
-        try:
-            redial = cast(Any, node)._redial
-        except AttributeError:  # a ``Node``
-            redial = ThreadRedial(node, None, group._channel)
-        self._runtime = runtime = _ThreadRuntime()
-        self._running = Driver(runtime, group, redial, options)
-        runtime.spawn(self._driver.run())
+        self._runtime = _ThreadRuntime()
+        run(self._open(node, ThreadConnection, Group, self._runtime))
 
     def write(self, data: bytes, timeout: float | None = None, *, version: int = 0, shrinks: bool = False) -> Any:
         """Apply a write at all members, and wait until a quorum of the nodes has it on disk.
@@ -169,7 +152,7 @@ class Replica(BaseReplica):
             TypeError: ``data`` is not bytes-like.
             ValueError: ``version`` is negative, or higher than this replica's own version.
         """
-        return result_of(run_blocking(self._write(data, timeout, version, shrinks)))
+        return result_of(run(self._write(data, timeout, version, shrinks)))
 
     def submit(self, data: bytes, *, version: int = 0, shrinks: bool = False) -> Future[Any]:
         """Start a write without waiting for it. See :meth:`~vsync.Replica.write` for the arguments.
@@ -193,6 +176,7 @@ class Replica(BaseReplica):
         Raises:
             TimeoutError: The call did not complete in time.
             NotConnected: The daemon is unavailable. See :class:`~vsync.Replica` for how long the call waits first.
+                A call also raises this instead of delaying the exit of uvicorn while the node has no quorum.
             StateLost: Confirmed writes may be missing. See :meth:`~vsync.Replica.resume`.
             RequestFailed: The state belongs to another user (code ``denied``), most nodes have no state directory
                 (``no_state_dir``), or a new state does not fit (``quota``, ``no_space``).
@@ -200,7 +184,7 @@ class Replica(BaseReplica):
             NotMember: The replica is closed, or the state has been deleted.
             RuntimeError: The call was made from a callback in the replica's own thread.
         """
-        run_blocking(self._sync(timeout))
+        run(self._sync(timeout))
 
     def resume(self, timeout: float | None = None) -> None:
         """Accept the loss of the newest state, so that all members continue from the best available copy.
@@ -210,7 +194,7 @@ class Replica(BaseReplica):
         with this program's ``save``. Call this after :exc:`~vsync.StateLost`. It raises that again if another
         program has recreated the lost state. In all other respects, it behaves like :meth:`~vsync.Replica.sync`.
         """
-        run_blocking(self._resume(timeout))
+        run(self._resume(timeout))
 
     def close(self, *, timeout: float | None = FINISH_S) -> None:
         """Finish the submitted writes and a checkpoint that this member has begun, and leave.
@@ -227,7 +211,7 @@ class Replica(BaseReplica):
         if self._runtime.is_own_thread():
             self._driver.leave()
         else:
-            run_blocking(self._driver.close(seconds))
+            run(self._driver.close(seconds))
 
     async def _sync(self, timeout: float | None) -> None:
         self._check_caller()

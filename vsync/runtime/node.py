@@ -198,7 +198,7 @@ class Node:
             StateDirectoryError: The state directory cannot be used.
             TransportError: The transport or the socket cannot be opened.
             TimeoutError: The seeds have not admitted this host within ``join_timeout``. The message says why.
-            NotConnected: The node was stopped while it was waiting for the seeds.
+            NotConnected: The node was stopped, or uvicorn was told to exit, during the wait for the seeds.
             VsyncError: The node has been started before.
         """
         if self._running is not None:
@@ -361,14 +361,18 @@ class Node:
         timeout: float | None = None,
     ) -> Group:
         """Join a process group in a new session. See :meth:`vsync.Client.join` for the arguments and exceptions."""
-        client = Client(self.channel(program_name()), owned=True)
+        client = Client._for_one_group(self.channel(program_name()))
         self._joined[client] = None
         client.channel.on_close(lambda _: self._forget(client))
-        return client.join(group, data, permissions=permissions, receive=receive, timeout=timeout)
+        try:
+            return client.join(group, data, permissions=permissions, receive=receive, timeout=timeout)
+        except BaseException:
+            client.close()  # which undoes the join immediately
+            raise
 
     def watch(self, group: str) -> GroupWatch:
         """Watch a process group in a new session. See :meth:`vsync.Client.watch` for the result and exceptions."""
-        return Client(self.channel(), owned=True).watch(group)
+        return Client._for_one_group(self.channel()).watch(group)
 
     def _forget(self, client: Client) -> None:
         self._joined.pop(client, None)

@@ -28,6 +28,6 @@ def start(folder: Path, config: ClusterConfig) -> vsync.Node:
 
 def bootstrap(node: vsync.Node) -> None:
     """The other nodes have never been there."""
-    with vsync.Client(node.channel(), owned=True) as client:
+    with vsync.Client._for_one_group(node.channel()) as client:
         assert client.bootstrap()
     next(v for v in node.views() if v.primary)

@@ -1,5 +1,7 @@
 """A client's change of the node list meets another change, at every stage of that one. The nodes are simulated."""
 
+from types import SimpleNamespace
+
 import pytest
 
 from tests.lab.ring.simulator.cluster import SimCluster
@@ -39,7 +41,8 @@ class Rig(Plugin):
             self.sim[1]._do(lambda _, store=store: store.ask())
         self.sim.advance(50 * STEP_S)
         self.client = object.__new__(Client)
-        self.client.channel = self
+        self.client._admin_channel = lambda: self
+        self.client._session = lambda: SimpleNamespace(channel=self)
 
     def reply(self, node, session, rid, ok, data):
         self.replies[rid] = ok, data

@@ -10,8 +10,7 @@ import vsync
 from tests.vsync.memory_nodes import WAIT
 from tests.vsync.running import alone
 from tests.waiting import until
-from vsync.client import client as cluster_views
-from vsync.client import inbox
+from vsync.client import cluster_views, inbox
 from vsync.ipc import local
 from vsync.transport.in_memory import MemoryHub
 
@@ -135,7 +134,7 @@ def test_views_of_the_cluster_that_are_not_read_end(node, monkeypatch):
         next(view for view in views if not view.transitional)
         pushed = {"id": "1.4", "members": [], "joined": [], "left": [], "primary": True, "transitional": False}
         for _ in range(5):
-            client._views._on_node("view", {**pushed, "reason": ""})
+            client._session().views._on_node("view", {**pushed, "reason": ""})
         assert len(list(itertools.islice(views, 2))) == 2
         with pytest.raises(vsync.RequestFailed):
             next(views)

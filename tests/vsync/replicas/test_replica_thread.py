@@ -11,7 +11,7 @@ def test_a_later_thread_with_the_same_id_is_not_the_replicas_own(monkeypatch):
     async def flow():
         answers.append(runtime.is_own_thread())
 
-    runtime.spawn(flow())
+    runtime.start(flow())
     runtime.thread.join()
     with monkeypatch.context() as patch:
         patch.setattr(threading, "get_ident", lambda: runtime.thread.ident)

@@ -1,6 +1,7 @@
 """What a replica's driver needs from its surroundings: a clock, a log, and a way to wait.
 
-Threads, asyncio and the simulator each have a ``Runtime``. The driver reads no clock and starts no thread itself.
+Threads, asyncio and the simulator each have a ``Runtime``. The first two wait through the drivers of
+``vsync.flows``. The driver reads no clock and starts no thread itself.
 """
 
 from __future__ import annotations
@@ -39,16 +40,16 @@ class Runtime(ABC):
         """Write a line to the program's log."""
 
     @abstractmethod
-    def spawn(self, flow: Coroutine[Any, Any, object]) -> None:
-        """Run a flow concurrently with the caller."""
+    def start(self, flow: Coroutine[Any, Any, object]) -> None:
+        """Run a flow in a thread or task of the replica."""
 
-    def post(self, function: Callable[[], None]) -> None:
+    @abstractmethod
+    def call_soon(self, function: Callable[[], object]) -> None:
         """Let any thread run a function where the replica's inbox may be woken."""
-        function()
 
     @abstractmethod
     async def wait(
-        self, ready: Callable[[], object], timeout: float | None, signal: Signal,
+        self, ready: Callable[[], object], timeout: float | None, *signals: Signal,
         on_cancel: Callable[[], None] | None = None,
     ) -> bool:  # fmt: skip
         """Wait until ``ready()``, which is checked after each signal. Return ``False`` after ``timeout``.

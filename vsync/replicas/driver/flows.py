@@ -5,13 +5,15 @@ These coroutines wait only through their ``Runtime``. The runtime of threads blo
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from functools import partial
 
+from vsync.client.connection import Connection
 from vsync.client.membership import Membership
-from vsync.client.redial import Redial
 from vsync.client.session_groups import FINISH_S
 from vsync.errors import NotConnected
+from vsync.flows.deadline import TRY_PATIENCE_S
+from vsync.flows.server_exit import has_server, wait_unless_exiting
 from vsync.helpers.forked import close_in_child
 from vsync.ipc.reply import Reply, Signal
 from vsync.replicas.driver.environment import Runtime
@@ -21,11 +23,11 @@ from vsync.replicas.own_calls import are_over
 
 
 class Driver:
-    """Drives the member of a joined ``group``. Spawn ``run`` once; any other thread or task may call the rest."""
+    """Drives the member of a joined ``group``. Start ``run`` once; any other thread or task may call the rest."""
 
-    def __init__(self, runtime: Runtime, group: Membership, redial: Redial, options: Options) -> None:
+    def __init__(self, runtime: Runtime, group: Membership, connection: Connection, options: Options) -> None:
         self._runtime = runtime
-        self.calls = Calls(runtime, group, redial, options)
+        self.calls = Calls(runtime, group, connection, options)
         self.ended = Reply()  #: settled when ``run`` has returned; its result is the exception that stopped it
         self._is_closing = self._was_cancelled = False
         close_in_child(self._on_fork)
@@ -77,7 +79,7 @@ class Driver:
         """
         self._was_cancelled = True
         if not self._is_closing:
-            self._runtime.spawn(self._finish_and_leave())
+            self._runtime.start(self._finish_and_leave())
 
     def _on_fork(self) -> None:
         self.calls.on_fork()
@@ -96,13 +98,40 @@ class Driver:
         busy_s = calls.busy_s()
         call = calls.start(data, reply.settle, version, timeout is not None, shrinks=shrinks)
         try:
-            if not await self._runtime.wait(reply.done, timeout, reply, call.give_up):
+            if not await self.wait_for_cluster(reply.done, timeout, reply, call.give_up):
                 raise calls.timed_out(timeout or 0, busy_s, is_write=data is not None)
         finally:
             if not reply.settled:
                 call.give_up()
                 calls.inbox._wake()  # ``close`` may be waiting for it
         return reply
+
+    def wait_for_cluster(
+        self, ready: Callable[[], object], timeout: float | None, signal: Signal,
+        on_cancel: Callable[[], None] | None = None,
+    ) -> Awaitable[bool]:  # fmt: skip
+        """Wait for a caller. Raises ``NotConnected`` if uvicorn is to exit while the cluster is unavailable."""
+        if not has_server():
+            return self._runtime.wait(ready, timeout, signal, on_cancel=on_cancel)
+        return wait_unless_exiting(
+            lambda seconds: self._runtime.wait(ready, seconds, signal, on_cancel=on_cancel),
+            timeout,
+            self.calls.connection.not_connected,
+            self._is_stuck(),
+        )
+
+    def _is_stuck(self) -> Callable[[], bool]:
+        """A paused daemon leaves the copy current, so a long time without any progress counts as well."""
+        member, now = self.calls.member, self._runtime.now
+        progress, since = member.progress, now()
+
+        def is_stuck() -> bool:
+            nonlocal progress, since
+            if member.progress != progress:
+                progress, since = member.progress, now()
+            return not self.calls.current or now() - since >= TRY_PATIENCE_S
+
+        return is_stuck
 
     async def resume(self, timeout: float | None) -> Reply:
         """As a read, but continue from the best copy if the state is lost."""

@@ -8,9 +8,9 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, NamedTuple
 
+from vsync.client.connection import Connection, Users
 from vsync.client.inbox import Ended, Inbox
 from vsync.client.membership import Membership, checked_message
-from vsync.client.redial import Redial
 from vsync.client.session_groups import FINISH_S, SessionGroups
 from vsync.errors import (
     Diverged,
@@ -63,14 +63,15 @@ class Options(NamedTuple):
 class Calls:
     """``Driver.run`` calls ``step``, ``reconnect`` and ``end``. The rest is for any thread or signal handler.
 
-    ``redial`` is that of the program's client. The first ``step`` must wait for ``succession.may_step``.
+    ``connection`` is that of the program's client. The first ``step`` must wait for ``succession.may_step``.
     """
 
     group: Membership
     inbox: Inbox  #: where the next event arrives: the group, except while it reconnects
 
-    def __init__(self, runtime: Runtime, group: Membership, redial: Redial, options: Options) -> None:
-        self._now, self._redial, self._options = runtime.now, redial, options
+    def __init__(self, runtime: Runtime, group: Membership, connection: Connection, options: Options) -> None:
+        self._now, self.connection, self._options = runtime.now, connection, options
+        self._users: Users | None = connection.users()  # the program may drop the client of a running replica
         self.member = Member(
             group, options.machine, runtime.new_name, version=options.version, permissions=options.permissions,
             source=options.source,
@@ -90,10 +91,10 @@ class Calls:
         self.succession = Succession(
             runtime.open_replicas,
             group.name,
-            redial.target,
+            connection.target,
             options.machine,
             was_disconnected=self._was_disconnected,
-            wake=partial(runtime.post, self._wake),
+            wake=partial(runtime.call_soon, self._wake),
         )
         self.succession.begin()
         if self.succession.predecessors:
@@ -248,7 +249,7 @@ class Calls:
             raise cause
         self._has_detached = True
         self.member.detach()
-        self._rejoin, self._overdue = Rejoin(self._redial, self.group, self._options.data, self._now()), False
+        self._rejoin, self._overdue = Rejoin(self.connection, self.group, self._options.data, self._now()), False
         self.inbox = self._rejoin.inbox
         self._log.not_current(f"{cause}; reconnecting")
 
@@ -278,13 +279,15 @@ class Calls:
         self.inbox._wake()
 
     def _may_reconnect(self) -> bool:
-        return self._options.reconnect and not self._redial.has_stopped()
+        return self._options.reconnect and not self.connection.has_stopped()
 
     def _was_disconnected(self) -> bool:
         return self._may_reconnect() and (self.group._has_lost_session() or self._has_detached)
 
     def _superseded_error(self) -> NotConnected:
-        return NotConnected(f"this program has opened another replica of {self.group.name!r} in place of this one")
+        return self.connection.not_connected(
+            f"this program has opened another replica of {self.group.name!r} in place of this one"
+        )
 
     # -- ending
 
@@ -313,7 +316,11 @@ class Calls:
             if type(cause).__module__ == VsyncError.__module__ and isinstance(
                 cause, NotConnected | NotMember | Diverged | OutdatedMember | SnapshotError | RequestFailed
             ):
-                return type(cause)(*cause.args)
+                return (
+                    self.connection.own_error(cause)
+                    if isinstance(cause, NotConnected)
+                    else type(cause)(*cause.args)
+                )
             why = "; ".join([f"{type(cause).__name__}: {cause}", *getattr(cause, "__notes__", ())])
             failure = VsyncError(f"the replica of {name!r} has stopped: {why}")
             failure.__cause__ = cause
@@ -332,18 +339,20 @@ class Calls:
         self.stepped.notify()
         if self._rejoin is not None:
             self._rejoin.close()
+        self._users = None
 
     def _is_intended(self, cause: BaseException) -> bool:
         """True if the program has replaced it, has closed its client, has stopped its node, or has forked."""
         if self.succession.superseded:
             return True
-        return isinstance(cause, NotConnected) and (_is_caused_by_program(cause) or self._redial.was_stopped())
+        return isinstance(cause, NotConnected) and (_is_caused_by_program(cause) or self.connection.was_stopped())
 
     def on_fork(self) -> None:
         """This is a forked child, in which nothing drives the member."""
         self.succession.end()
         self.error = partial(
-            ForkedProcess, f"the replica of {self.group.name!r} belongs to the parent process; create a new one"
+            self.connection.forked_process,
+            f"the replica of {self.group.name!r} belongs to the parent process; create a new one",
         )
 
 
@@ -441,19 +450,19 @@ _LASTING_REFUSALS = ("denied", "exists", "invalid")
 class Rejoin:
     """The time from the end of the ``former`` membership to the next one. Call ``poll``, and finally ``close``."""
 
-    def __init__(self, redial: Redial, former: Membership, data: bytes, now: float) -> None:
+    def __init__(self, connection: Connection, former: Membership, data: bytes, now: float) -> None:
         self.inbox = Inbox(former.name)  #: has no events, but is woken when ``poll`` has something to do
-        self._redial, self._former, self._data = redial, former, data
+        self._connection, self._former, self._data = connection, former, data
         self._due = now + PATIENCE_S
         self._refusal = ""
         self._attempt: tuple[SessionGroups, Membership, Reply] | None = None
-        redial.changed.listeners.add(self.inbox._wake)
+        connection.changed.listeners.add(self.inbox._wake)
 
     def poll(self) -> Membership | None:
         """Return the new membership, if there is one. Raises if there will never be one."""
-        if self._redial.closed:
+        if self._connection.closed:
             raise NotConnected(CLOSED_BY_PROGRAM)
-        if self._redial.has_stopped():
+        if self._connection.has_stopped():
             raise NotConnected(f"the node has stopped: {self.cause()}")
         if self._attempt is None:
             self._request()
@@ -472,29 +481,30 @@ class Rejoin:
 
     def is_overdue(self, now: float) -> bool:
         """True if the daemon has been away for longer than a restart takes."""
-        self._due = max(self._due, now + self._redial.restart_wait_s())
+        self._due = max(self._due, now + self._connection.restart_wait_s())
         return now >= self._due
 
     def cause(self) -> str:
         """Return why there is no membership, for people."""
         if self._attempt is not None:
             return "its node has not yet let it join again"
-        return self._redial.failure or self._refusal or str(self._former._send_buffer.failure)
+        return self._connection.failure or self._refusal or str(self._former._send_buffer.failure)
 
     def error(self) -> NotConnected:
         """Return the error of a call that cannot wait any longer."""
-        return NotConnected(f"the replica of {self._former.name!r} is still trying to reconnect: {self.cause()}")
+        return self._connection.not_connected(
+            f"the replica of {self._former.name!r} is still trying to reconnect: {self.cause()}"
+        )
 
     def close(self) -> None:
         """Stop trying."""
-        self._redial.changed.listeners.discard(self.inbox._wake)
+        self._connection.stop_awaiting(self.inbox._wake)
         if self._attempt is not None:
             session, group, reply = self._attempt
             session.undo_join(group, reply)
-        self._redial.close_if_unused()
 
     def _request(self) -> None:
-        if (session := self._redial.session()) is None:
+        if (session := self._connection.redial()) is None:
             return
         group, reply = session.new_group(type(self._former), self._former.name), Reply()
         try:

@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING, Any
 import msgpack
 
 from tests.lab.ring.groups.sessions import SimSession
-from vsync.client.redial import EmbeddedNode, Redial
+from tests.lab.ring.states.runtime import SECOND
+from vsync.client import connection
 from vsync.errors import NotConnected
 from vsync.ipc.channel import Channel
 
@@ -89,30 +90,21 @@ class Connection(SimSession):
             super()._release()
 
 
-class SimRedial(Redial):
-    """Pauses between attempts. Its node leaves no note about a restart."""
+class SimDialer(connection.Connection):
+    """The library's dialer under the simulator's clock. Its node leaves no note about a restart."""
 
     def __init__(self, program: Program, first: Connection) -> None:
-        super().__init__("simulated", "program", first)
-        self._program = program
-        self._is_dialing = False
+        super().__init__("/simulated", "program")
+        self._program, self._socket = program, ""
+        self._begin(first)
 
-    def restart_wait_s(self) -> float:
-        return 0
+    def pause_s(self) -> float:
+        return RETRY / SECOND
 
-    def _start(self) -> None:
-        if not self._is_dialing:
-            self._is_dialing = True
-            self._program.runtime.spawn(self._run())
+    def _new_driver(self) -> Any:
+        return self._program.runtime
 
-    async def _run(self) -> None:
-        await self._dial()
-        self._is_dialing = False
-
-    async def _sleep(self, seconds: float) -> None:
-        await self._program.runtime.sleep(RETRY)
-
-    async def _open(self, target: str | EmbeddedNode) -> Channel:
-        if (connection := self._program.dial()) is None:
+    async def _connect(self, target: object) -> Channel:
+        if (session := self._program.dial()) is None:
             raise NotConnected("the node is not running")
-        return connection
+        return session

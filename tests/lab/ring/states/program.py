@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgpack
 
-from tests.lab.ring.states.connection import RETRY, Connection, SimRedial
+from tests.lab.ring.states.connection import RETRY, Connection, SimDialer
 from tests.lab.ring.states.copy import PLAIN, DictionaryCopy, ListCopy, Rejected
 from tests.lab.ring.states.ledger import Ledger
 from tests.lab.ring.states.plan import DICTIONARY, MB
@@ -98,18 +98,21 @@ class Program:
         """Open its replica, unless it has. Return ``False`` after the timeout."""
         if self._opened is None:
             self._opened = Reply()
-            self.runtime.spawn(self._live(self._opened))
+            self.runtime.start(self._live(self._opened))
         return await self.runtime.wait(self._opened.done, timeout, self._opened)
 
     async def _live(self, opened: Reply) -> None:
         options = Options.of(self.ledger.name, self.copy.machine, None, True, 0, None)
         while self.driver is None:
             if (session := self.dial()) is not None:
+                dialer = SimDialer(self, session)
+                assert dialer.session is not None
+                session.groups = dialer.session
                 group = session.groups.new_group(Membership, self.ledger.name)
                 if (await self._ask(session, "group", *session.groups.join(group, options.data, None))).error:
                     session.close()
                 else:
-                    self.driver = Driver(self.runtime, group, SimRedial(self, session), options)
+                    self.driver = Driver(self.runtime, group, dialer, options)
                     break
             await self.runtime.sleep(RETRY)
         opened.settle(None, None)
@@ -128,7 +131,7 @@ class Program:
         """Close its replica gracefully."""
         if self.driver is not None and not self.is_closing:
             self.is_closing = True
-            self.runtime.spawn(self._close(self.driver))
+            self.runtime.start(self._close(self.driver))
 
     async def _close(self, driver: Driver) -> None:
         try:

@@ -21,8 +21,8 @@ SECOND = 1_000_000
 class _Wait:
     """What a suspended task waits for."""
 
-    def __init__(self, ready: Callable[[], object], until: int | None, signal: Signal) -> None:
-        self.ready, self.until, self.signal = ready, until, signal
+    def __init__(self, ready: Callable[[], object], until: int | None, *signals: Signal) -> None:
+        self.ready, self.until, self.signals = ready, until, signals
 
     def __await__(self) -> Generator[_Wait, None, None]:
         yield self
@@ -51,7 +51,8 @@ class Task:
             del self._runtime.tasks[self]
             self._runtime.fail(failure)
         else:
-            wait.signal.listeners.add(self)
+            for signal in wait.signals:
+                signal.listeners.add(self)
             if wait.until is not None:
                 self._runtime.scheduler.at(wait.until, self._time_out, wait)
 
@@ -63,7 +64,8 @@ class Task:
 
     def _stop_waiting(self) -> None:
         if self._wait is not None:
-            self._wait.signal.listeners.discard(self)
+            for signal in self._wait.signals:
+                signal.listeners.discard(self)
             self._wait = None
 
     def __call__(self) -> None:
@@ -96,10 +98,20 @@ class SimRuntime(Runtime):
     def log(self, level: int, text: str) -> None:
         self._program.world.say(f"{self._program} logs: {text}")
 
-    def spawn(self, flow: Coroutine[Any, Any, object]) -> None:
+    def start(self, flow: Coroutine[Any, Any, object]) -> None:
         task = Task(self, flow)
         self.tasks[task] = None
         task.advance()
+
+    def spawn(self, flow: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        """As ``Driver.spawn``, for the program's connection."""
+        self.start(flow())
+
+    def call_soon(self, function: Callable[[], object]) -> None:
+        function()
+
+    def later(self, function: Callable[[], object]) -> None:
+        """Only the garbage collector calls this, at an unpredictable time, and the program has exited by then."""
 
     def fail(self, error: BaseException) -> None:
         """Raise an error from the scheduler, where no code of the library can catch it."""
@@ -112,17 +124,17 @@ class SimRuntime(Runtime):
             task.kill()
 
     async def wait(
-        self, ready: Callable[[], object], timeout: float | None, signal: Signal,
+        self, ready: Callable[[], object], timeout: float | None, *signals: Signal,
         on_cancel: Callable[[], None] | None = None,
     ) -> bool:  # fmt: skip
         if not ready() and not self.is_halted:
             until = None if timeout is None else self.scheduler.now + math.ceil(timeout * SECOND) + 1
-            await _Wait(ready, until, signal)
+            await _Wait(ready, until, *signals)
         return bool(ready())
 
     async def sleep(self, duration: int) -> None:
         """Let other tasks and the nodes run for ``duration`` µs."""
-        await _Wait(bool, self.scheduler.now + duration, Signal())
+        await _Wait(bool, self.scheduler.now + duration)
 
     async def take(self, inbox: Inbox, timeout: float | None) -> Event | None:
         program = self._program

@@ -204,7 +204,7 @@ class World(Stage):
             if verb == "write" and call.outcome == "ok" and self.rng.random() < 0.3:
                 self.cluster.scheduler.after(0, self._read_elsewhere, program)
 
-        program.runtime.spawn(make())
+        program.runtime.start(make())
         return call
 
     def _read_elsewhere(self, writer: Program) -> None:

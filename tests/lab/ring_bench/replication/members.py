@@ -13,9 +13,9 @@ from concurrent.futures import Future
 from typing import Any
 
 import dlm
+import vsync
 from tests.lab.ring_bench.worker_processes import Handler
 from vsync import ReplicatedDict
-from vsync.client import client
 from vsync.helpers.clock import boot_us
 
 KEYS = 1000  #: that are written again and again
@@ -96,7 +96,7 @@ class _Member(_Program):
 @contextlib.contextmanager
 def as_member(url: str) -> Iterator[Handler]:
     """A client of ``vsyncd``."""
-    with client.connect(url, "bench") as session:
+    with vsync.connect(url, "bench") as session:
         yield _Member(session).handle
 
 

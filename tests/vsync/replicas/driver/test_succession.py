@@ -133,7 +133,7 @@ def test_an_abandoned_dictionary_does_not_repeat_a_change_even_if_it_returns_lat
     former = ReplicatedDict(client, "only", on_change=on_change)
     former["k"] = 1
     with monkeypatch.context() as patch:
-        patch.setattr(client._redial, "session", lambda: None)
+        patch.setattr(client._connection, "redial", lambda: None)
         with stopped(cluster):
             changes.clear()
         new = ReplicatedDict(connect(), "only", on_change=on_change)
@@ -216,7 +216,7 @@ def test_a_disconnected_replica_whose_call_has_failed_is_superseded_whatever_its
     former = Replica(client, "away", **Counter().functions())
     former.write(b"", WAIT)
     Replica(connect(1), "away", **Counter().functions()).sync(WAIT)
-    monkeypatch.setattr(client._redial, "session", lambda: None)
+    monkeypatch.setattr(client._connection, "redial", lambda: None)
     with stopped(cluster):
         until(lambda: is_disconnected(former.sync))
     assert Replica(connect(), "away", **Counter().functions()).write(b"", WAIT) == 2

@@ -1,8 +1,6 @@
 """``vsync.connect`` waits for a daemon only during a planned restart."""
 
 import os
-import time
-from types import SimpleNamespace
 
 import pytest
 
@@ -13,16 +11,14 @@ from vsync.ipc import restart_note
 
 
 def test_it_waits_for_a_daemon_that_is_restarting(tmp_path, monkeypatch):
-    def sleep(seconds):
+    async def pause(*_):
         restart_note.remove(socket)
         os.symlink(parse(cluster.url()).path, socket)
 
     socket = tmp_path / "socket"
     restart_note.write(socket, 600_000_000)
     with MemoryCluster() as cluster:
-        monkeypatch.setattr(
-            "vsync.client.planned_restart.time", SimpleNamespace(monotonic=time.monotonic, sleep=sleep)
-        )
+        monkeypatch.setattr("vsync.flows.dialer.Dialer.pause", pause)
         with vsync.connect(socket) as client:
             assert client.channel.welcome["node"]["name"] == "a"
 
