@@ -31,6 +31,7 @@ class ClientBase(LockClient[H], Copyable, Generic[H, G]):
     def _note_origin(self, node: object, name: str | None) -> None:
         with refusals.connecting():
             check_client_name(name)
+        self._connection.name = name
         if node is None or isinstance(node, str | os.PathLike):
             self._origin = {"url": node and os.fspath(node), "name": name, "space": self._space}
 

@@ -13,7 +13,13 @@ import vsync
 from dlm.testing import clusters
 
 PACKAGES = (dlm, vsync, clusters)
-PUBLIC = {f"{each.__name__}.{name}": getattr(each, name) for each in PACKAGES for name in each.__all__}
+#: What ``dlm`` only passes on for its dictionaries is described once, as a part of ``vsync``.
+PUBLIC = {
+    f"{each.__name__}.{name}": getattr(each, name)
+    for each in PACKAGES
+    for name in each.__all__
+    if not (each is dlm and name in vsync.__all__ and getattr(dlm, name) is getattr(vsync, name))
+}
 
 #: Classes that a program instantiates, as it does their asyncio counterparts. Other constructors are internal.
 CONSTRUCTED = {

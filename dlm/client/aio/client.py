@@ -13,10 +13,10 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable
-from typing import Any, Protocol, Self
+from typing import TYPE_CHECKING, Any, Protocol, Self
 
+from dlm.client import dictionaries, lockspaces, pickling
 from dlm.client import failures as node_failures
-from dlm.client import lockspaces, pickling
 from dlm.client.aio.connections import Connections, LoopConnection
 from dlm.client.aio.driver import LoopLockDriver
 from dlm.client.aio.held import AsyncHeld, AsyncHeldAll, OnLost
@@ -39,6 +39,9 @@ from vsync.helpers.clock import boot_us
 from vsync.ipc import aio
 from vsync.ipc.channel import Channel
 from vsync.ipc.socket_channel import url_of
+
+if TYPE_CHECKING:
+    from vsync.replicas.async_dictionary import AsyncReplicatedDict
 
 
 class HasAsyncChannel(Protocol):
@@ -260,6 +263,22 @@ class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll], ForTasks):
         """
         return AsyncCounter(self, name, start)
 
+    def dictionary(
+        self,
+        name: str,
+        *,
+        on_change: Callable[[Any, Any, Any], object] | None = None,
+        permissions: int | None = None,
+    ) -> AsyncReplicatedDict:
+        """Return the replicated dictionary ``name``. Open it with ``async with``, or await its ``open()``.
+
+        It belongs to the event loop that opens it. See :meth:`dlm.Client.dictionary` for the arguments.
+        """
+        unopened: AsyncReplicatedDict = dictionaries.new_dictionary(
+            dictionaries.ASYNCIO, self._connection, name, on_change, permissions
+        )
+        return unopened
+
     synchronized = Recipes.synchronized
     once_per = once.requiring_job(async_call(once.once_per))
     reset_once = async_call(once.reset_once)
@@ -310,7 +329,7 @@ class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll], ForTasks):
         self._connections.current().views[self] = session
 
     async def close(self) -> None:
-        """Close the sessions of all event loops and release the locks that they still hold.
+        """Close the dictionaries and the sessions of all event loops, and release the locks that are still held.
 
         The handles of those locks report a loss with the reason ``session_closed``. Later calls raise
         :exc:`~dlm.NotConnected` until the client is reopened with :meth:`dlm.AsyncClient.open` or ``async with``.
@@ -319,7 +338,10 @@ class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll], ForTasks):
 
         Closing a client twice is not an error. In a forked child, this method closes only the child's own sessions.
         """
-        await (self._connections.close() if self._root else self._close())
+        if not self._root:
+            return await self._close()
+        self._connection.close_dictionaries()
+        await self._connections.close()
 
     async def open(self) -> Self:
         """Open a session for the running event loop, unless one is already open, and return the client.

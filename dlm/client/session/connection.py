@@ -13,7 +13,7 @@ import math
 import os
 import weakref
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Literal
+from typing import TYPE_CHECKING, Any, Literal
 
 from dlm.client.session import refusals
 from dlm.client.session.callbacks import HandleWatch
@@ -100,6 +100,8 @@ class Connection(LockDialer[Session]):
         #: What gets the report of each lock, in all those connections. While it is empty, no lock is timed.
         #: A callback's key is its id, and that of the log at DEBUG is ``None``.
         self.observers: dict[object, Callable[[LockReport], object]] = {}
+        #: The connections of its dictionaries, in all event loops.
+        self.dictionaries: weakref.WeakKeyDictionary[Any, None] = weakref.WeakKeyDictionary()
         self._new_driver = new_driver
         self._users: Callable[[], Users | None] = lambda: None
         self._reset()
@@ -181,13 +183,23 @@ class Connection(LockDialer[Session]):
         session = Session(self, channel)
         if self.observer is not None:
             self.observer.opened(session)
-        if self._unused is None and self.owns_channel and (users := self._users()) is not None:
+        return session
+
+    def _begin(self, channel: Channel) -> None:
+        super()._begin(channel)
+        if self._unused is None and self.owns_channel and isinstance(self._users, weakref.ref):
+            users = self._users() or Users()  # a cancelled caller may have dropped the client during the attempt
             self._unused = _Unused(users, self.watch.driver.later)
             self._unused.connection = self
-        return session
 
     def _news(self, session: Session) -> None:
         self.keeper.news(session)
+
+    def close_dictionaries(self) -> None:
+        """The program closes the client. One that it only drops leaves its dictionaries open."""
+        for reference in self.dictionaries.keyrefs():  # a copy, because other threads may add one
+            if (connection := reference()) is not None:
+                connection.close_soon()
 
     def reopen(self) -> None:
         """Undo ``close``: the next call opens a session."""

@@ -494,11 +494,14 @@ class LockClient(Generic[H]):
         try:
             return await self._open()
         except BaseException:
-            await self._connection.close()
+            try:
+                await self._connection.close()
+            finally:
+                self._connection.close_dictionaries()
             raise
 
     async def _close(self) -> None:
-        """Close the session and release all locks that it still holds.
+        """Close the session and the dictionaries, and release all locks that the session still holds.
 
         The handles of those locks report a loss with the reason ``session_closed``. Closing a client that was
         returned by :meth:`dlm.Client.space` releases only the locks in its lockspace, with the reason
@@ -507,7 +510,10 @@ class LockClient(Generic[H]):
         Closing a client twice is not an error. In a forked child, this method closes only the child's own session.
         """
         if self._root:
-            await self._connection.close()
+            try:
+                await self._connection.close()
+            finally:
+                self._connection.close_dictionaries()
         elif (session := self._connection.session) is not None and not session.closed:
             session.within(self._space).close_space()  # kept locks may have moved there
         else:

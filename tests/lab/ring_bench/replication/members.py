@@ -60,7 +60,7 @@ class _Program:
 class _Member(_Program):
     _shared: ReplicatedDict
 
-    def __init__(self, session: client.Client) -> None:
+    def __init__(self, session: vsync.Client) -> None:
         super().__init__()
         self._session = session
         self.calls = {"write": lambda key: self._shared.set(key, VALUE)}

@@ -1,0 +1,64 @@
+"""uvicorn's signal handler only sets a flag, which every wait for the cluster must obey."""
+
+import asyncio
+import signal
+from types import SimpleNamespace
+
+import pytest
+
+import vsync
+from dlm.testing.clusters import MemoryCluster
+from vsync.cluster.seeds import embedded
+
+
+class Server:
+    started, should_exit = False, False
+
+    def handle_exit(self, *_):
+        self.should_exit = True
+
+
+@pytest.fixture
+def server(monkeypatch):
+    monkeypatch.setattr("vsync.flows.server_exit.GRACE_S", 0)
+    monkeypatch.setattr("vsync.flows.server_exit._POLL_S", 0.01)
+    monkeypatch.setattr("vsync.replicas.driver.flows.TRY_PATIENCE_S", 0.2)
+    previous = signal.signal(signal.SIGTERM, (server := Server()).handle_exit)
+    yield server
+    signal.signal(signal.SIGTERM, previous)
+
+
+def test_the_wait_for_the_seeds_ends(server):
+    def wait_for_launch(seconds):
+        assert seconds is not None, "it would wait forever"
+        server.handle_exit()
+
+    [kind] = (each for each in vars(embedded).values() if hasattr(each, "wait_for_node"))
+    with pytest.raises(vsync.NotConnected):
+        kind.wait_for_node(SimpleNamespace(_timeout=None), SimpleNamespace(wait_for_launch=wait_for_launch))
+
+
+def test_the_wait_for_a_daemon_ends(server, tmp_path):
+    server.handle_exit()
+    with pytest.raises(vsync.NotConnected):
+        vsync.ReplicatedDict(vsync.Client(tmp_path / "socket"), "shop")
+    with pytest.raises(vsync.NotConnected):
+        asyncio.run(vsync.AsyncReplicatedDict(vsync.AsyncClient(tmp_path / "socket"), "shop").open())
+
+
+def test_the_wait_for_a_quorum_ends(server):
+    async def main():
+        async with vsync.AsyncClient() as client, vsync.AsyncReplicatedDict(client, "shop") as in_loop:
+            await in_loop.set("tea", 1)
+            cluster.partition("a")
+            cluster.settle()
+            server.handle_exit()
+            with pytest.raises(vsync.NotConnected):
+                await in_loop.get("tea", timeout=60)
+            with pytest.raises(vsync.NotConnected):
+                in_thread.get("tea", timeout=60)
+            cluster.heal()
+            cluster.settle()
+
+    with MemoryCluster() as cluster, vsync.Client() as client, vsync.ReplicatedDict(client, "shop") as in_thread:
+        asyncio.run(main())
