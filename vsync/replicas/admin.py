@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 import msgpack
 
 from vsync.client.client import Client, Embedded, connect
+from vsync.client.session_groups import UNOWNED
 from vsync.errors import NotConnected, RequestFailed, SnapshotError
 from vsync.flows.server_exit import server_is_exiting
 from vsync.helpers.timeouts import countdown, seconds_to_wait
@@ -100,7 +101,7 @@ class Follower:
 
     def __init__(self, client: Client, name: str, timeout: float) -> None:
         self._client, self._name, self._timeout = client, name, timeout
-        self.group = client.join(name, receive=False, timeout=timeout)
+        self.group = client.join(name, permissions=UNOWNED, receive=False, timeout=timeout)
 
     def follow(self, **args: Any) -> Answer:
         """Return a plan."""

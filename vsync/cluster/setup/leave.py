@@ -16,6 +16,7 @@ from pathlib import Path
 
 from vsync.client.client import Client, connect
 from vsync.client.events import View
+from vsync.client.session_groups import UNOWNED
 from vsync.cluster.lifecycle import Action, Command, HostState
 from vsync.cluster.management.changes import PASSING, persist
 from vsync.cluster.management.member_calls import call_as_node
@@ -212,7 +213,7 @@ def _await_turn(client: Client, seconds: float) -> None:
     """
     end, earlier, stopped = time.monotonic() + max(seconds, REMOVAL_S), None, set()
     try:
-        queue = client.join(QUEUE, timeout=end - time.monotonic())
+        queue = client.join(QUEUE, permissions=UNOWNED, timeout=end - time.monotonic())
         while earlier is None or earlier:
             if isinstance(view := queue.receive(max(end - time.monotonic(), 0)), View):
                 others = set(view.members) - {queue.me}

@@ -15,6 +15,7 @@ from vsync.service import Credentials
 
 READ = 0o4  #: to watch and to list
 USE = 0o6  #: to be a member
+DEFAULT_PERMISSIONS = 0o660  #: of a group that a program creates, as of a state
 
 
 class Access(NamedTuple):
@@ -60,7 +61,8 @@ class Rules:
         """Return why this user may not do that in a group whose members carry these permissions, or nothing."""
         if access := self._obstacle(who, wanted, group, carried):
             verb = "watch" if wanted == READ else "be a member of"
-            return f"user {who.uid} may not {verb} the group {group!r}: it has {access}"
+            remedy = "" if self.configured(group) else ". To share it, pass permissions=0o666 in every program"
+            return f"user {who.uid} may not {verb} the group {group!r}: it has {access}{remedy}"
         return "" if group.startswith(self._reserved) else self.state_refusal(who, wanted, group)
 
     def state_refusal(self, who: Credentials, wanted: int, name: str) -> str:

@@ -68,6 +68,8 @@ class Group:
         """Return why a program that wants these permissions would not get them here, or nothing."""
         if asked is None or not self.members or any(access.serves(asked) for access in self.carried):
             return ""
+        if not self.carried and asked.permissions & 0o666 == 0o666:  # the library of 0.7.0 has created it
+            return ""
         has = f"with {min(self.carried)}" if self.carried else "and is open to all users"
         return f"the group {self.name!r} exists {has}, so it cannot be given {asked}"
 

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
+from unittest import mock
 
 import pytest
 
@@ -11,14 +13,17 @@ from tests.live.cores import Cores
 from tests.vsync.group_bus import Bus, packed
 from tests.vsync.running import alone
 from vsync.client.group import Group
+from vsync.client.session_groups import UNOWNED
 from vsync.client.watch import GroupWatch
 from vsync.config.file import read_groups
 from vsync.config.table import Section
 from vsync.errors import ConfigError, NotMember, RequestFailed
 from vsync.service import Credentials
 from vsync.services.groups import local_members, service
+from vsync.services.groups.access import Access
 from vsync.transport.in_memory import MemoryHub
 from vsync.types.limits import Limit
+from vsync.types.views import MEMBER_DATA
 
 ROOT, ANN, COLLEAGUE, STRANGER = 2, 3, 4, 5  # sessions
 USERS = {ROOT: (0, 0), ANN: (1000, 100), COLLEAGUE: (1001, 100), STRANGER: (1002, 200)}
@@ -46,7 +51,7 @@ def members(port):
 
 
 @pytest.mark.parametrize(
-    ("permissions", "joins", "sees"), [(None, 4, 4), (0o600, 2, 2), (0o640, 2, 3), (0o664, 3, 4), (0o666, 4, 4)]
+    ("permissions", "joins", "sees"), [(None, 3, 3), (0o600, 2, 2), (0o640, 2, 3), (0o664, 3, 4), (0o666, 4, 4)]
 )
 def test_every_verb_asks_who_may(permissions, joins, sees):
     _, one, two = two_nodes()
@@ -76,19 +81,91 @@ def test_permissions_last_as_long_as_the_group():
 @pytest.mark.parametrize("session", [ANN, ROOT])
 def test_who_asks_for_permissions_never_lands_in_the_group_of_a_stranger(first, session):
     _, one, two = two_nodes()
-    call(two, STRANGER, "join_owned", permissions=first)
+    call(two, STRANGER, "join", permissions=first)
     assert call(one, session, "join_owned", permissions=0o600) == "denied"
 
 
 @pytest.mark.parametrize(("first", "second"), [(0o600, None), (None, 0o600), (0o600, 0o600)])
 def test_of_two_joins_at_once_the_first_decides(first, second):
     bus, one, two = two_nodes()
-    one.do(ANN, "join_owned", group="g", permissions=first)
-    two.do(STRANGER, "join_owned", group="g", permissions=second)
+    one.do(ANN, "join", group="g", permissions=first)
+    two.do(STRANGER, "join", group="g", permissions=second)
     bus.settle()
     assert (one.answers, two.answers, two.pushes) == ([(1, {})], [(1, "denied")], [])
     assert members(one) == members(two) == [ANN]
     assert call(two, ANN, "join") == {}
+
+
+@pytest.mark.parametrize("permissions", [None, 0o666])
+@pytest.mark.parametrize("is_simultaneous", [False, True])
+def test_the_default_applies_only_to_a_new_group(permissions, is_simultaneous):
+    bus, one, two = two_nodes()
+    one.do(ANN, "join", group="g", permissions=permissions)
+    if not is_simultaneous:
+        bus.settle()
+    two.do(STRANGER, "join_owned", group="g", data=b"mine")
+    bus.settle()
+    assert one.answers == two.answers == [(1, {})]
+    assert members(one) == members(two) == [ANN, STRANGER]
+    assert two.pushes[0][2]["members"][-1]["data"] == b"mine"
+    assert call(one, COLLEAGUE, "join_owned") == {}
+
+
+@pytest.mark.parametrize(("second", "answer"), [(COLLEAGUE, {}), (STRANGER, "denied")])
+def test_of_two_creators_with_the_default_the_first_owns_the_group(second, answer):
+    bus, one, two = two_nodes()
+    one.do(ANN, "join_owned", group="g")
+    two.do(second, "join_owned", group="g")
+    bus.settle()
+    assert (one.answers, two.answers) == ([(1, {})], [(1, answer)])
+    assert bool(two.pushes) == (answer == {})
+
+
+def test_a_program_that_shares_its_group_joins_the_open_group_of_an_older_library():
+    _, one, two = two_nodes()
+    assert call(one, ANN, "join") == call(two, STRANGER, "join_owned", permissions=0o666) == {}
+    assert call(one, COLLEAGUE, "join") == {}
+
+
+@pytest.mark.parametrize("user", ["member", "program", "service"])
+def test_the_groups_of_states_and_services_get_no_default(user):
+    _, one, two = two_nodes()
+    if user == "program":
+        one.service.rules.stored = lambda name: Access(0, 0, 0o666)
+    if user == "service":
+        one.service._services["s:"] = object()
+    name = "s:g" if user == "service" else "g"
+    assert call(one, ANN, "join_owned", name, data=MEMBER_DATA + b"x" if user == "member" else None) == {}
+    assert call(two, STRANGER, "join", name) == {}
+
+
+@pytest.mark.parametrize("in_task", [False, True])
+def test_a_group_that_a_program_creates_belongs_to_its_user(in_task):
+    async def join_in_task(node, name, permissions):
+        async with vsync.AsyncClient(node) as client:
+            await client.join(name, permissions=permissions)
+            return joins(node, name)
+
+    def join(node, name, permissions):
+        with vsync.connect(node) as client:
+            client.join(name, permissions=permissions)
+            return joins(node, name)
+
+    def joins(node, name):
+        with mock.patch("os.getuid", return_value=4245), mock.patch("os.getgid", return_value=4245):
+            other = vsync.connect(node)
+            other.status()
+        with other:
+            try:
+                other.join(name)
+            except RequestFailed as refusal:
+                return refusal.code
+        return "joined"
+
+    with vsync.Node(config=alone(), transport=MemoryHub().transport(1), services=[]) as node:
+        cases = [(node, "private", None), (node, "shared", 0o666), (node, "of a command", UNOWNED)]
+        results = [asyncio.run(join_in_task(*case)) if in_task else join(*case) for case in cases]
+    assert results == ["denied", "joined", "joined"]
 
 
 def test_a_watch_ends_when_its_group_is_closed():
