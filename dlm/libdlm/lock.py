@@ -76,6 +76,9 @@ class _CallbackRecord(Record):
             lock._abandon()
         return ()
 
+    def recall(self) -> None:
+        """Nothing would repeat the request."""
+
     def note_blocking(self, mode: int) -> None:
         if (lock := self._lock()) is not None:
             lock.note_blocking(mode)

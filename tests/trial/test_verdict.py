@@ -195,6 +195,13 @@ def test_a_crash_of_all_nodes_excuses_every_lost_lock(program, task):
     assert judged(CRASH, operator("recovered"), loss).violations.total() == 1
 
 
+@pytest.mark.parametrize("cause", ["killed", RESTART, STALL, OUTAGE, FULL_CRASH])
+def test_no_fault_excuses_a_deadlock_because_each_thread_has_only_one_lock(cause):
+    fault = operator("disturbed", hosts=["a", "b"], cause=cause)
+    deadlocks = [error(program, "turns", "Deadlock") for program in HOSTS]
+    assert judged(fault, *deadlocks).violations == {"unexpected error": len(HOSTS)}
+
+
 def test_a_crash_of_all_nodes_excuses_no_second_run():
     first, second, later = (Record(1, "a", ONCE, "began", {"period": period}) for period in (1, 1, 2))
     assert judged(first, CRASH, later).violations == {}

@@ -17,7 +17,16 @@ from dlm.client.session.requests import LockRequest, WhenNoQuorum, acquire_plain
 from dlm.client.session.session import Session
 from dlm.client.session.time_options import Keep, checked_keep, checked_max_hold
 from dlm.client.session.transaction import Transaction
-from dlm.errors import Deadlock, LockLost, LockTimeout, NoQuorum, NotConnected, NotStored, SessionLost
+from dlm.errors import (
+    Deadlock,
+    LockCancelled,
+    LockLost,
+    LockTimeout,
+    NoQuorum,
+    NotConnected,
+    NotStored,
+    SessionLost,
+)
 from dlm.protocol import arguments
 from dlm.types.locks import NO_FLAGS, Flag, LockReport, Mode
 from dlm.types.names import name_bytes, name_text
@@ -192,7 +201,7 @@ class LockClient(Generic[H]):
         redialed = False
         waits = (claims is not None if waits is None else waits) and deadline.timeout != 0
         while True:
-            begun, session = False, self._session
+            begun, session, moved_releases = False, self._session, connection.keeper.moves.moved_releases
             try:
                 if sent is not None:
                     session = first = sent.held._session
@@ -211,10 +220,13 @@ class LockClient(Generic[H]):
                     await self._require_told(session, deadline)
                 begun = True
                 return await step(session)
-            except Deadlock:
-                if claims is None or not _has_made_way(claims):
+            except (Deadlock, LockCancelled) as refusal:
+                is_doubtful = isinstance(refusal, Deadlock) and connection.keeper.verdicts.may_have_overtaken(
+                    moved_releases
+                )
+                if claims is None or not (is_doubtful or _is_recalled(claims)):
                     raise
-                claims._abandon()  # the next attempt waits until that release has been sent
+                claims._abandon()  # the next attempt waits until the delayed release has been sent (M29)
                 continue
             except LockTimeout as late:
                 if claims is not None:
@@ -531,10 +543,11 @@ class LockClient(Generic[H]):
         )
 
 
-def _has_made_way(claims: Claims) -> bool:
-    """True if a request has given up its caller's previous lock. A move may have delayed that release behind it."""
-    parts = [part for claim in claims if isinstance(claim, AnyHandle) for part in claim._parts]
-    return True in [part._serial in part._session.keeper.verdicts.made_way_for for part in parts]
+def _is_recalled(claims: Claims) -> bool:
+    """True if the keeper has cancelled one of these requests."""
+    return True in [
+        record.is_recalled for claim in claims if isinstance(claim, AnyHandle) for record in claim._records
+    ]
 
 
 def _missed_the_stop(session: Session | None) -> bool:

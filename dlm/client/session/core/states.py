@@ -1,7 +1,7 @@
 """The states of a lock in the library, and all rules that lead from one to the next.
 
 This file reads no clock and knows no session. ``Record`` and ``Kept`` store the states, read the facts, ask these
-rules, and act on the answers. Times are µs of boot time. M1 to M28 are in docs/design/kept-locks.md.
+rules, and act on the answers. Times are µs of boot time. M1 to M29 are in docs/design/kept-locks.md.
 
 What the program sees
 ---------------------

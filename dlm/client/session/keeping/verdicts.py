@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import logging
 import os
-from collections import deque
 from collections.abc import Callable
 from typing import Any
 from weakref import ref
@@ -23,7 +22,6 @@ from dlm.client.session.core.states import FORGOTTEN, Attention, Event
 from dlm.client.session.keeping.moves import Moves
 from dlm.errors import LockLost, NoQuorum
 from dlm.protocol.modes import COMPATIBLE
-from dlm.protocol.restart_limits import MAX_TICKETS_PER_SESSION
 from vsync.flows.deadline import GRACE_S, Deadline
 
 REVIEWS_PER_LEASE = 4
@@ -44,8 +42,6 @@ class Verdicts:
         self._keeper, self._moves, self._connection = keeper, moves, connection
         self._pid = os.getpid()
         self._unattended: dict[int, Record] = {}  #: by id. Only ``_review`` removes one
-        #: The numbers of the latest requests for which ``make_way`` has released a lock of this client.
-        self.made_way_for: deque[int] = deque(maxlen=MAX_TICKETS_PER_SESSION)
         self._wake: Callable[[], None] | None = None
         self._is_reviewing = False
         self._quiet_until = 0
@@ -134,8 +130,6 @@ class Verdicts:
                 if record.kept is not None and record.loss_now():
                     record.apply(Event.STOPS_AT_SUSPENSION)
                 if record.lapse:
-                    if verdicts is self:
-                        self.made_way_for.append(new.serial)
                     verdicts.give_up(record, record.lapse)
 
     def give_up(self, record: Record, reason: str) -> None:
@@ -192,6 +186,10 @@ class Verdicts:
             if patient.over:
                 raise refusals.no_daemon(name, deadline.timeout, "an earlier lock has not reached a node yet")
         session.check_open()
+
+    def may_have_overtaken(self, moved_releases: int) -> bool:
+        """True if a request may have met a released lock. It began when ``Moves.moved_releases`` had this value."""
+        return not self._has_moved_releases() or self._moves.moved_releases != moved_releases
 
     def _has_moved_releases(self) -> bool:
         """True if no release waits for a move. A new request for its name would wait for its own caller."""

@@ -68,6 +68,7 @@ class Belief:
     def __init__(self, program: Program, held: LockHandle) -> None:
         self.program = program
         self.held = held
+        self.task = program.process.current  #: The one that has got it.
         self.name = join_name(held.space, held.name)
         welcome = held._session.channel.welcome
         self.node: int = welcome["node"]["id"]

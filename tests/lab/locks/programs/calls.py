@@ -1,6 +1,7 @@
 """The random calls of one task of a program: locks of every kind, conversions, values, lockspaces, recipes.
 
 CALL  A call raises only what its documentation names.
+DEADLOCK  A task that holds no lock, and passes neither flags nor a transaction, never gets ``Deadlock``.
 STOP  A campaign returns immediately after ``stop()``, whatever it waits for.
 
 Releases are judged by UNFINISHED of ``late/blocks.py``.
@@ -146,6 +147,18 @@ class RandomCalls:
         if self._happens(self._habits.flags):
             return await self.program.process.interrupted_after(self._moment(), call)
         return await call
+
+    @contextmanager
+    def _requesting(self, is_plain: bool = True) -> Iterator[None]:
+        """DEADLOCK. The code inside requests new locks. Flags and transactions can close a cycle without any."""
+        task = self.program.process.current
+        holds = any(belief.task is task and not belief.held.released for belief in self.program.beliefs)
+        try:
+            yield
+        except errors.Deadlock as error:
+            if is_plain and not holds:
+                raise Violation("DEADLOCK", f"{self.program}: a task that holds nothing gets {error!r}") from None
+            raise
 
     async def _campaign(self, election: AsyncElection, timeout: float | None = None) -> AsyncTerm:
         """Campaign for one term. Some candidates are interrupted, and some are stopped by a signal handler."""
@@ -350,7 +363,9 @@ class RandomCalls:
             args["on_blocking"] = self._on_blocking
         client = await self._client(space)
         began = world.cluster.scheduler.now
-        held = await self._make(f"acquire({name!r})", client.acquire(name, mode, flags=flags, cache=cache, **args))
+        with self._requesting(not (flags or args["xid"])):
+            request = client.acquire(name, mode, flags=flags, cache=cache, **args)
+            held = await self._make(f"acquire({name!r})", request)
         if world.cluster.scheduler.now == began:
             self._check_reuse(held, cache)
         world.met.update(str(flag.name).lower() for flag in flags)
@@ -372,7 +387,8 @@ class RandomCalls:
         names = [(self._name(), self._mode()) for _ in range(self._rng.choice([1, 2, 2, 3, 5]))]
         client = await self._client(self._space())
         args = self._common()
-        group = await self._make(f"acquire_all({names})", client.acquire_all(*names, **args))
+        with self._requesting(not args["xid"]):
+            group = await self._make(f"acquire_all({names})", client.acquire_all(*names, **args))
         self._world.met["together"] += 1
         self.held.append(group)
         for held in group:
@@ -382,7 +398,8 @@ class RandomCalls:
         """Take a reentrant lock, work in an inner block, and release it."""
         client, inner = await self._client(self._space()), AsyncExitStack()
         lock = client.lock(self._name(), self._mode(), self._timeout(), reentrant=True, keep=self._keep())
-        held = await self._make(f"acquire() of {lock!r}", lock.acquire())
+        with self._requesting():
+            held = await self._make(f"acquire() of {lock!r}", lock.acquire())
         self._got(held)
         await inner.enter_async_context(await self._inner_block(lock))
         await self.program.process.sleep(self._moment())
@@ -411,7 +428,8 @@ class RandomCalls:
             semaphore = client.semaphore("s", PERMITS + resizes, keep=self._keep(), resizable=resizes)
             got = await self._make("semaphore.acquire()", semaphore.acquire(timeout))
         else:
-            got = await self._campaign(client.election("e", str(self.program.pid), keep=self._keep()), timeout)
+            with self._requesting():
+                got = await self._campaign(client.election("e", str(self.program.pid), keep=self._keep()), timeout)
         self._world.met["permit" if isinstance(got, AsyncPermit) else "term"] += 1
         self.held.append(got)
         self.program.got(got.held)

@@ -43,12 +43,14 @@ class Holding(RandomCalls):
         if self._leads:
             keep, limit = self._keep(), self._max_hold() if self._habits.renewing else None
             election = client.election(name, str(self.program.pid), keep=keep, max_hold=limit)
-            term = await self._campaign(election)
+            with self._requesting():
+                term = await self._campaign(election)
             self.held.append(term)
             self.program.got(term.held, limit)
         else:
             keep, limit = self._keep(), self._max_hold()
-            held = await self._make(f"acquire({name!r})", client.acquire(name, keep=keep, max_hold=limit))
+            with self._requesting():
+                held = await self._make(f"acquire({name!r})", client.acquire(name, keep=keep, max_hold=limit))
             self.held.append(held)
             self._got(held, limit)
 

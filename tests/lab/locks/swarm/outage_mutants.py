@@ -9,6 +9,7 @@ from dlm.client.session.core.lock_record import Record
 from dlm.client.session.handle import LockHandle
 from dlm.client.session.keeping import keeps, verdicts
 from dlm.client.session.keeping.keeps import Keeps
+from dlm.client.session.keeping.moves import Moves
 from dlm.client.session.keeping.verdicts import Verdicts
 from dlm.node.inspection import listing
 from dlm.node.locks.kept_locks import KeptLocks
@@ -48,6 +49,9 @@ OF_OUTAGES = (
         (Verdicts.give_up, FIRST, "if record.is_dropped: return")),
     Mutant("late: a lock returns although its name is requested again", "FORSAKEN",
         (Verdicts.make_way, FIRST, "return")),
+    Mutant("late: a released lock deadlocks the next request", "DEADLOCK",
+        (Moves._recall_requests, FIRST, "return"),
+        (Verdicts.may_have_overtaken, FIRST, "return False"), is_scripted=True),
     # M27: what the program has seen
     Mutant("look: a block that last saw its lock invalid succeeds", "UNFINISHED",
         (AnyHandle._release_work, "self._is_doubted and not self.released", "False")),

@@ -32,7 +32,8 @@ class Outlasting(Once):
     async def _take(self, client: AsyncClient, **args: Any) -> AsyncHeld:
         limit = 12 * self._lease / SECOND if self._happens(self._habits.limited / 3) else None
         mode = self._rng.choice(_MODES)
-        held = await client.acquire(self._lock_name, mode, keep=self._keep(), max_hold=limit, **args)
+        with self._requesting():
+            held = await client.acquire(self._lock_name, mode, keep=self._keep(), max_hold=limit, **args)
         self._got(held, limit, has_on_lost=bool(args))
         return held
 

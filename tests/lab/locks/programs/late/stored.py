@@ -21,7 +21,7 @@ class Storing(Outlasting):
     #: Each is the end of the name of a method. Repetition makes one more likely.
     STYLES = (
         "wait", "wait", "wait", "wait", "poll", "poll", "not_look", "release", "forget", "forget", "check",
-        "on_lost", "drop", "drop", "ask_again", "ask_elsewhere", "ask_elsewhere",
+        "on_lost", "drop", "drop", "ask_again", "ask_elsewhere", "ask_elsewhere", "take_again", "take_again",
     )  # fmt: skip
 
     # -- programs that want to go on
@@ -49,6 +49,13 @@ class Storing(Outlasting):
     async def _do_release(self, client: AsyncClient) -> None:
         await self._stop_at_suspension(held := await self._take(client))
         await self._write_and_release(held)
+
+    async def _do_take_again(self, client: AsyncClient) -> None:
+        """The next request follows the release immediately, so a fault may swallow only the release (M29)."""
+        await self._stop_at_suspension(held := await self._take(client))
+        with suppress(errors.LockLost):
+            await self._make_release(held)
+        await self._write_and_release(await self._take(client))
 
     async def _do_forget(self, client: AsyncClient) -> None:
         held = await self._take_any_kind(client)

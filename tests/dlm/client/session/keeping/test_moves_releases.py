@@ -1,0 +1,99 @@
+"""A release that a fault has swallowed is repeated after a RESUME. That must close no cycle of waits (M29)."""
+
+import pytest
+
+import dlm
+from dlm.client.session.keeping.moves import Moves
+from dlm.client.session.keeping.verdicts import Verdicts
+from tests.dlm.client.session.keeping.faults import Steps
+from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
+from tests.lab.locks.programs.calls import RandomCalls
+from tests.lab.locks.swarm.mutants import MUTANTS
+from tests.lab.mutant import FIRST
+from tests.mutation import fails_with, named, reverted
+from vsync.testing.evs_views import Violation
+
+
+def release_and_request(stage, request, remote=True):
+    """A task at node 1 holds ``r``. It releases it after that node was cut off, and makes its next request."""
+    program = stage.program(1, remote)
+    program.roams = False
+
+    async def work():
+        held = await program.client.acquire("r", keep=True)
+        await program.process.wait(lambda: False, LEASE_S)
+        await held.release()
+        return await request(program.client)
+
+    call = stage.begin(program, work)
+    stage.cluster.advance(LEASE_S / 2)
+    stage.cluster.partition({1}, {2, 3})
+    stage.cluster.advance(2 * LEASE_S)
+    return call
+
+
+REQUESTS = {
+    "lock": lambda client: client.acquire("r"),
+    "multi-lock": lambda client: client.acquire_all("q", "r"),
+}
+
+
+@pytest.mark.parametrize(("kind", "remote"), [("lock", True), ("lock", False), ("multi-lock", True)])
+def test_a_task_that_holds_nothing_gets_no_deadlock_after_an_outage(kind, remote):
+    stage = KeepStage(stable=True)
+    call = release_and_request(stage, REQUESTS[kind], remote)
+    stage.cluster.heal()
+    result = stage.result(call)
+    assert not isinstance(result, dlm.DLMError)
+    assert result.valid
+
+
+@fails_with(named(MUTANTS, "late: a released lock deadlocks the next request"), raises=Violation)
+def test_the_simulator_counts_a_false_deadlock():
+    async def request(client):
+        (program,) = stage.programs.running
+        with RandomCalls(program)._requesting():
+            return await client.acquire("r")
+
+    stage = KeepStage(stable=True)
+    call = release_and_request(stage, request)
+    stage.cluster.heal()
+    assert stage.result(call).valid
+
+
+@fails_with(reverted(Verdicts.may_have_overtaken, FIRST, "return False"))
+def test_a_request_that_the_keeper_misses_is_repeated(monkeypatch):
+    """Another thread may send it just after the keeper has looked."""
+    monkeypatch.setattr(Moves, "_recall_requests", lambda *_: None)
+    stage = KeepStage(stable=True)
+    call = release_and_request(stage, REQUESTS["lock"])
+    stage.cluster.heal()
+    assert isinstance(stage.result(call), dlm.AsyncHeld)
+
+
+@fails_with(reverted(Moves._recall_requests, FIRST, "return"))
+def test_a_released_lock_makes_no_other_program_the_victim_of_a_deadlock():
+    """The rival holds ``q`` and wants ``r``. The task has released ``r`` and wants ``q``, which is no cycle."""
+    stage = KeepStage(keep_s=2 * KEEP_S, stable=True)
+    rival = stage.program(3)
+    step = Steps(stage, rival)
+    q = step(lambda: rival.client.acquire("q"))
+    call = release_and_request(stage, lambda client: client.acquire("q"), remote=False)
+    call.program.stop(round(3 * LEASE_S * 1e6))  # so the rival's request is the later one
+    stage.cluster.heal()
+    stage.until(lambda: stage.locks.lockers[3].table.waits.queued)
+    assert stage.parked()
+    assert isinstance(step(lambda: rival.client.acquire("r")), dlm.AsyncHeld)
+    step(q.release)
+    assert stage.result(call).valid
+
+
+def test_a_real_deadlock_is_still_reported_after_an_outage():
+    async def lock_twice(client):
+        async with client.lock("r"):
+            return await client.acquire("r")
+
+    stage = KeepStage(stable=True)
+    call = release_and_request(stage, lock_twice)
+    stage.cluster.heal()
+    assert isinstance(stage.result(call), dlm.Deadlock)
