@@ -18,6 +18,7 @@ import struct
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import astuple, dataclass
+from functools import partial
 from types import MappingProxyType
 from typing import Any, Generic, TypeVar
 from weakref import ref
@@ -109,7 +110,7 @@ class TermBase(AnyHandle, Generic[H]):
         self.held = held  #: The handle of the underlying lock.
         self._session = held._session
         self._election = election
-        self._notifier = notifier
+        self._use_notifier(notifier)
         self._unlocks: Sequence[Unlock] = ()
         term = ref(self)  # a term that the program drops must end
 
@@ -117,7 +118,11 @@ class TermBase(AnyHandle, Generic[H]):
             if (found := term()) is not None:
                 found._session.driver.spawn(found._announce_again)
 
-        held._record.on_moved = moved
+        held._record.on_moved, held._record.whole = moved, term
+
+    def _use_notifier(self, notifier: Notifier) -> None:
+        self._notifier = notifier
+        self.held._record.end_dropped_whole = partial(_say_farewell, notifier)
 
     async def _announce(self, timeout: float | None) -> None:
         """Write who leads into the value block, and wake the observers."""
@@ -131,7 +136,7 @@ class TermBase(AnyHandle, Generic[H]):
         session, claims = self.held._session, Claims()
         with suppress(DLMError):
             self._notifier._abandon()
-            self._notifier = await Notifier.open(claims, session, "election", self._election.name, FOREVER)
+            self._use_notifier(await Notifier.open(claims, session, "election", self._election.name, FOREVER))
             await session.driver.wait(lambda: not self.held.converting, GRACE_S, session.changed)
             if not self.held.released:
                 claims.clear()
@@ -173,6 +178,11 @@ class TermBase(AnyHandle, Generic[H]):
         reason = self._loss_now()
         state = "suspended" if reason == "lease" else reason or ("resigned" if self.released else "leading")
         return f"<{type(self).__name__} {self.fence} of {self.identity!r}, {state}>"
+
+
+def _say_farewell(notifier: Notifier) -> None:
+    notifier.farewell = True
+    notifier._abandon()
 
 
 class TermEnd(TermEndBase, Loss):
@@ -338,6 +348,8 @@ class ElectionBase(ExplainsMissing, ProcessBound, Generic[T]):
             text = f"election {name_text(self.name)!r} was not won within {deadline.timeout:g} s"
             late = LockTimeout(text, name=self.name, timeout=deadline.timeout)
             raise with_holders(late, asked.reply.error, "the leadership")
+        # Until the call returns, the term is no concern of other tasks, nor of the end of a ``with client`` block.
+        holder = _set_holder(held, session.identity(None))
         # Only the winner joins the group. Otherwise every candidate would be told of every term and every rival.
         notifier = await Notifier.open(claims, session, "election", self.name, deadline)
         term = self._term_class(self, held, notifier)
@@ -346,6 +358,7 @@ class ElectionBase(ExplainsMissing, ProcessBound, Generic[T]):
         with suppress(NotHeld, LockBusy):  # resigned meanwhile, or moved and announced there
             await term._announce(deadline.patient().rest())
         self._require_candidate(resigned)
+        _set_holder(held, holder)
         return term
 
     def _require_candidate(self, resigned: int) -> None:
@@ -455,6 +468,13 @@ class ElectionBase(ExplainsMissing, ProcessBound, Generic[T]):
 
     def __repr__(self) -> str:
         return f"<dlm.{type(self).__name__} {name_text(self.name)!r} identity={self.identity!r}>"
+
+
+def _set_holder(held: LockHandle, holder: tuple[int, int] | None) -> tuple[int, int] | None:
+    """Say who relies on a lock, and return who did before."""
+    previous, held._record.holder = held._record.holder, holder
+    held._session.root.indexes = []
+    return previous
 
 
 class Loop:

@@ -381,7 +381,5 @@ class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll], ForTasks):
                 raise
 
     async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> None:
-        if self._root:
-            self._connections.leave_block(error)
-        else:
-            self._client_blocks().leave()
+        if not self._root or self._connections.leave_block(error):
+            await self._client_blocks().leave(self._handle_class, error)

@@ -180,17 +180,17 @@ class Connections:
                     loop.call_soon_threadsafe(_reopen, connection)
         _reopen(own)
 
-    def leave_block(self, error: BaseException | None) -> None:
-        """End an ``async with`` block of the running loop."""
+    def leave_block(self, error: BaseException | None) -> bool:
+        """Count the end of an ``async with`` block. Return ``False`` if its locks have ended with its loop."""
         if isinstance(error, GeneratorExit):
             with contextlib.suppress(IndexError):
                 self.stranded_blocks.pop()
-                return  # the garbage collector finalizes a task of a closed loop, perhaps within another loop
+                return False  # the garbage collector finalizes a task of a closed loop, perhaps within another loop
         connection = self.current()
         if not connection.blocks:  # the block began in another loop
             self.end_leftovers()
         connection.blocks = max(0, connection.blocks - 1)
-        connection.client_blocks(None).leave()
+        return True
 
     async def close(self) -> None:
         """Close all connections. A loop that is blocked closes its own when it continues."""

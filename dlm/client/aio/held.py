@@ -102,6 +102,9 @@ class AsyncHandle(AnyHandle, ForTasks):
         elif error is None and self._is_doubted:
             raise self._interruption()
 
+    async def _exit_with_client(self, error: BaseException | None) -> None:
+        await self.__aexit__(None, error, None)
+
     async def _exit_inner(self, error: BaseException | None) -> None:
         """End an inner block of a reentrant lock."""
         if error is None:

@@ -319,6 +319,12 @@ class AnyHandle(ABC):
             if record.interest is Interest.WRITTEN_OFF:
                 record.apply(Event.SHOWED_INTEREST)
 
+    async def _exit_with_client(self, error: BaseException | None) -> None:
+        """End it with the ``with client`` block that owns it. A handle that has no block of its own is lost."""
+        for record in self._records:
+            record.mark_lost(record.taken_back or "session_closed")
+        self._abandon()
+
     def _leave_nested(self, error: BaseException | None) -> bool:
         """End the block of ``with lock.acquire():``. Return ``True`` if outer uses still need the lock."""
         return (use := self._last_acquire()) is not None and use.leave(error) is None

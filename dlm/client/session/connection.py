@@ -22,7 +22,7 @@ from dlm.client.session.core.lock_record import Record
 from dlm.client.session.flows import LockDriver
 from dlm.client.session.keeping.keeper import Keeper
 from dlm.client.session.loss_log import LOCKS_LOG, SESSIONS_LOG, LossLog, is_enabled
-from dlm.client.session.owners.callers import ClientBlocks
+from dlm.client.session.owners.client_blocks import ClientBlocks
 from dlm.client.session.session import Session
 from dlm.client.session.time_options import Keep, checked_keep
 from dlm.errors import ConfigError, NotConnected
@@ -35,6 +35,7 @@ from vsync.helpers.forked import close_in_child
 from vsync.ipc.portability import require_gil
 
 if TYPE_CHECKING:
+    from dlm.client.session.owners.surroundings import ClientBlock
     from dlm.client.session.reporting import Observer
     from dlm.types.locks import LockReport
     from vsync.ipc.channel import Channel
@@ -116,6 +117,8 @@ class Connection(LockDialer[Session]):
         self.keeper.on_poll = self.follow_levels
         self.pollers: set[object] = set()  #: the calls that wait for a suspended lock
         self.server_start = ServerStart(NotConnected)
+        #: For each open ``with client`` block, the locks that were requested in it, by number.
+        self.block_records: dict[ClientBlock, dict[int, Record]] = {}
         self._client_blocks: dict[str | None, ClientBlocks] = {}
         self._watches: list[HandleWatch] = []
         self._unused: _Unused | None = None
@@ -128,7 +131,7 @@ class Connection(LockDialer[Session]):
 
     def client_blocks(self, space: str | None) -> ClientBlocks:
         """Return the ``with`` blocks of its clients, or of those that ``space`` has returned for a lockspace."""
-        return self._client_blocks.setdefault(space, ClientBlocks(self, space))
+        return self._client_blocks.setdefault(space, ClientBlocks(self.block_records, space))
 
     @property
     def watch(self) -> HandleWatch:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 from collections.abc import Iterable, Mapping, Sequence
 from typing import overload
+from weakref import ref
 
 from dlm.client.session.any_handle import AnyHandle
 from dlm.client.session.core.lock_record import Released, Unlock
@@ -35,6 +36,9 @@ class LockHandles(AnyHandle, Sequence[H]):
         self._session = session
         self._by_name = {name: kind(session, name, mode, numbers[name]) for name, mode in names.items()}
         self._handles = tuple(self._by_name.values())
+        for part in self._handles:
+            if part._record.blocks:
+                part._record.whole = ref(self)
 
     async def _request(self, claims: Claims, deadline: Deadline, no_quorum: str, xid: int | None) -> None:
         """Request all locks, and wait until they are granted."""

@@ -116,6 +116,9 @@ class BlockingHandle(AnyHandle, Block[Any]):
         elif error is None and self._is_doubted:
             raise self._interruption()
 
+    async def _exit_with_client(self, error: BaseException | None) -> None:
+        self._exit(self, error)
+
     def _exit_inner(self, error: BaseException | None) -> None:
         """End an inner block of a reentrant lock."""
         if error is None:

@@ -12,7 +12,7 @@ from dlm.client.session.connection import Connection
 from dlm.client.session.core.lock_record import Record
 from dlm.client.session.flows import Claims
 from dlm.client.session.handle import H
-from dlm.client.session.owners.callers import ClientBlocks
+from dlm.client.session.owners.client_blocks import ClientBlocks
 from dlm.client.session.requests import LockRequest, WhenNoQuorum, acquire_plain, take_cached
 from dlm.client.session.session import Session
 from dlm.client.session.time_options import Keep, checked_keep, checked_max_hold
@@ -339,7 +339,7 @@ class LockClient(Generic[H]):
         """
         held = self._handle_class(cast(Session, lost.session), lost.name, Mode.NL, lost.serial)
         held._record.mark_granted({"fence": 0, "generation": 0})
-        held._record.relied_on = True
+        held._record.relied_on, held._record.blocks = True, ()
         held._told(lost.session.closed or "daemon_gone")
         return held
 

@@ -47,13 +47,13 @@ class _HandleNote(Note):
 class Session(BaseSession):
     """The channel calls ``_on_push`` and ``_on_close``."""
 
-    __slots__ = ("closing", "connection", "observers")
+    __slots__ = ("block_records", "closing", "connection", "observers")
 
     keeper: Keeper
 
     def __init__(self, connection: Connection, channel: Channel) -> None:
         self.connection, self.watch = connection, connection.watch
-        self.observers = connection.observers  #: for the fast paths
+        self.observers, self.block_records = connection.observers, connection.block_records  #: for the fast paths
         super().__init__(
             channel, self.watch.driver, connection.clock_us, connection.client_key, connection.changed,
             connection.keeper, connection.losses,
@@ -90,12 +90,19 @@ class Session(BaseSession):
         """Add a lock. That happens before its request is sent, so that no loss can be missed."""
         if UNATTENDED and record.name in UNATTENDED:
             self.keeper.verdicts.make_way(record, record.name)
-        record.caller, record.blocks = self.caller(), _enclosing_blocks()
+        record.caller = self.caller()
+        blocks = record.blocks = _enclosing_blocks()
         if self.connection.keep is not None:
             record.keep = self.connection.keep
         note = record.handle = _HandleNote(handle, self.driver.later)
         note.record = record
         self.registered[record.serial] = record
+        if blocks:
+            for block in blocks:
+                if (listed := self.block_records.get(block)) is not None:
+                    listed[record.serial] = record
+                    if not record.user and len(listed) > block.prune_at:  # a cached lock reuses its number
+                        block.prune_at = _prune(listed)
         if self.keeper.listens:
             self.keeper.wake()
         if self.closing and self.space in self.closing.copy().values():
@@ -130,9 +137,10 @@ class Session(BaseSession):
 
     def on_drop(self, record: Record) -> None:
         """The program has dropped a handle."""
-        if self.foreign or not record.is_registered:
+        if self.foreign or not (record.is_registered and record.is_dropped):  # a block may have given it a new one
             return
-        match states.on_drop(self.connection.dropped == "release", record.relied_on, record.told, record.attention):
+        step = states.on_drop(self.connection.dropped == "release", record.relied_on, record.told, record.attention)
+        match step:
             case DropStep.RELEASE:
                 record.release_dropped()
             case DropStep.GIVE_UP:
@@ -143,6 +151,8 @@ class Session(BaseSession):
                     "lock %r stays held until its client is closed: the program has dropped its handle; use `with`"
                 )
                 _log.warning(text, name_text(record.name))
+        if step is not DropStep.HOLD and record.end_dropped_whole is not None:
+            record.end_dropped_whole()
 
     def _on_push(self, kind: str, data: Any) -> None:
         if kind == "blocking":
@@ -238,6 +248,22 @@ class Session(BaseSession):
         self.cache.idle.clear()
         self.changed.listeners.clear()
         self.changed.of_all.listeners.clear()
+
+
+def _prune(listed: dict[int, Record]) -> int:
+    """Remove the locks that no longer concern a ``with client`` block. Return the size for the next call.
+
+    Of the locks that were given up after stopped work, one stays, because the block has to raise its loss.
+    """
+    has_stopped_work = False
+    for serial, record in listed.copy().items():
+        if record.is_registered:
+            continue
+        if record.ends_with_block() and not has_stopped_work:
+            has_stopped_work = True
+        elif serial in listed and listed[serial] is record:  # in one step, because a cached lock may be reused
+            del listed[serial]
+    return 2 * len(listed) + 16
 
 
 # -- renewal ---------------------------------------------------------------------------------------------------

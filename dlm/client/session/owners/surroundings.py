@@ -146,6 +146,7 @@ class ClientBlock:
     def __init__(self, key: object) -> None:
         self.key = key  #: of its ``ClientBlocks``, or ``None`` after its end
         self.generator = id(running_generator())  #: only an id, so that a context keeps no frame alive
+        self.prune_at = 0  #: the number of its records at which the released ones are removed
 
 
 #: The blocks around the running code, the innermost last. Each lock notes them when it is requested.

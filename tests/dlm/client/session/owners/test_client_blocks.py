@@ -51,7 +51,7 @@ def test_leaving_a_block_keeps_the_locks_of_another_block(rival, elsewhere, shar
     assert held.valid
     assert rival.try_lock("theirs") is None
     elsewhere(theirs.__exit__, None, None, None)
-    assert held._lost_reason == "session_closed"
+    assert held.lost.reason == "session_closed"
     assert not mine.closed
     rival.acquire("theirs", timeout=30).release()
     original.close()
@@ -79,7 +79,7 @@ def test_a_block_on_a_busy_client_releases_only_what_it_has_left(rival, elsewher
     elsewhere(lambda: locks.acquire("dropped") and None)
     elsewhere(locks.__exit__, None, None, None)
     assert mine.valid
-    assert left._lost_reason == "session_closed"
+    assert left.lost.reason == "session_closed"
     rival.acquire_all("left", "dropped", timeout=30).release()
     locks.close()
 
@@ -91,10 +91,10 @@ def test_a_block_never_closes_the_client_under_its_caller_or_another_thread(riva
         with locks:
             left = locks.acquire("left")
         assert rival.try_lock("outer") is None
-        assert (outer.valid, theirs.valid, left._lost_reason) == (True, True, "session_closed")
+        assert (outer.valid, theirs.valid, left.lost.reason) == (True, True, "session_closed")
     rival.acquire("left", timeout=30).release()
     locks.close()
-    assert theirs._lost_reason == "session_closed"
+    assert theirs.lost.reason == "session_closed"
 
 
 @pytest.mark.long
@@ -134,7 +134,7 @@ def test_leaving_a_lockspace_keeps_the_locks_of_another_thread_there(rival, else
         with locks.space("shop") as shop:
             left = shop.acquire("left")
         assert held.valid
-        assert left._lost_reason == "space_closed"
+        assert left.lost.reason == "space_closed"
 
 
 @sharing
@@ -146,7 +146,7 @@ def test_leaving_an_async_block_keeps_the_locks_of_a_task_without_one(rival, sha
         async with mine:
             left = await mine.acquire("left")
         assert held.valid
-        assert left._lost_reason == "session_closed"
+        assert left.lost.reason == "session_closed"
         assert (await theirs.acquire("left", timeout=30)).valid
         await theirs.close()
         assert not held.valid
@@ -158,7 +158,7 @@ def test_an_async_block_releases_the_locks_of_its_tasks_and_leaves_the_client_op
     async def main():
         async with dlm.AsyncClient() as locks:
             held = await asyncio.create_task(locks.acquire("x"))
-        assert held._lost_reason == "session_closed"
+        assert held.lost.reason == "session_closed"
         assert (await locks.acquire("x", timeout=30)).valid
         await locks.close()
 
@@ -261,7 +261,7 @@ def test_a_task_with_its_own_block_keeps_its_locks_after_the_block_that_started_
         assert held.valid
         may_finish.set()
         await task
-        assert held._lost_reason == "session_closed"
+        assert held.lost.reason == "session_closed"
         await original.close()
 
     asyncio.run(main())
