@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Any, TypeVar
 
-from dlm.client.session import inspection
+from dlm.client.session import inspection, refusals
 from dlm.client.session.flows import Claims
 from dlm.client.session.handle_group import LockHandles, text_of
 from dlm.client.session.held import Held, HeldAll
@@ -62,6 +62,8 @@ class LockAllBase(LockObject[G]):
         self.names = names  #: A dictionary that maps each name, as bytes, to its requested mode.
 
     async def _take(self, claims: Claims, timeout: Timeout) -> G:
+        for name in self.names:
+            refusals.check_length(name)
         deadline = Deadline(timeout)
         on_lost = self._client._fitted(self._on_lost, "on_lost(held, reason)")
 

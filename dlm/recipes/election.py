@@ -349,7 +349,8 @@ class ElectionBase(ExplainsMissing, ProcessBound, Generic[T]):
             late = LockTimeout(text, name=self.name, timeout=deadline.timeout)
             raise with_holders(late, asked.reply.error, "the leadership")
         # Until the call returns, the term is no concern of other tasks, nor of the end of a ``with client`` block.
-        holder = _set_holder(held, session.identity(None))
+        holder = held._record.holder
+        held._record.pass_to(session.identity(None))
         # Only the winner joins the group. Otherwise every candidate would be told of every term and every rival.
         notifier = await Notifier.open(claims, session, "election", self.name, deadline)
         term = self._term_class(self, held, notifier)
@@ -358,7 +359,7 @@ class ElectionBase(ExplainsMissing, ProcessBound, Generic[T]):
         with suppress(NotHeld, LockBusy):  # resigned meanwhile, or moved and announced there
             await term._announce(deadline.patient().rest())
         self._require_candidate(resigned)
-        _set_holder(held, holder)
+        held._record.pass_to(holder)
         return term
 
     def _require_candidate(self, resigned: int) -> None:
@@ -468,13 +469,6 @@ class ElectionBase(ExplainsMissing, ProcessBound, Generic[T]):
 
     def __repr__(self) -> str:
         return f"<dlm.{type(self).__name__} {name_text(self.name)!r} identity={self.identity!r}>"
-
-
-def _set_holder(held: LockHandle, holder: tuple[int, int] | None) -> tuple[int, int] | None:
-    """Say who relies on a lock, and return who did before."""
-    previous, held._record.holder = held._record.holder, holder
-    held._session.root.indexes = []
-    return previous
 
 
 class Loop:

@@ -10,7 +10,7 @@ from dlm.protocol.modes import COMPATIBLE
 from dlm.types.names import NO_NAMES, name_text
 from dlm.types.recipe_names import ANCHOR_SESSION
 from dlm.types.rows import Row, frozen_row
-from vsync.helpers.text import as_word, process_at, process_text
+from vsync.helpers.text import as_word, process_at, process_text, quoted
 
 PIN_TEXT, ANCHOR_TEXT = "the pin of a stored value", "the anchor of a semaphore"
 
@@ -55,7 +55,7 @@ class Mode(IntEnum):
         except KeyError:
             names = ", ".join(mode.name for mode in cls)
             raise ValueError(
-                f"unknown mode {text!r}: use one of {names}; EX is exclusive, and PR is shared"
+                f"unknown mode {quoted(text)}: use one of {names}; EX is exclusive, and PR is shared"
             ) from None
 
 

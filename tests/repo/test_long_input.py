@@ -34,6 +34,66 @@ def test_a_lock_name_that_fits_into_no_request_is_invalid(node):
         locks.acquire("short", timeout=30).release()
 
 
+HUGE = "x" * 3_000_000
+LOCK_CALLS = {
+    "acquire": lambda locks, name: locks.acquire(name, timeout=30),
+    "all": lambda locks, name: locks.acquire_all("short", name, timeout=30),
+    "job": lambda locks, name: locks.once_per(name, 60, id),
+}
+OTHER_CALLS = {
+    "show": lambda locks, name: locks.show(name),
+    "history": lambda locks, name: locks.history(name),
+    "why": lambda locks, name: locks.why(name),
+    "break": lambda locks, name: locks.break_lock(name),
+    "space": lambda locks, name: locks.space(name),
+    "counter": lambda locks, name: locks.counter(name),
+    "mode": lambda locks, name: locks.acquire("short", name),
+}
+both_clients = pytest.mark.parametrize("kind", [dlm.Client, dlm.AsyncClient])
+
+
+def refusal_of(kind, url, call, name):
+    async def main():
+        locks = kind(url)
+        try:
+            await result if asyncio.iscoroutine(result := call(locks, name)) else None
+        finally:
+            await closing if (closing := locks.close()) else None
+
+    with pytest.raises((dlm.InvalidRequest, ValueError)) as caught:
+        asyncio.run(main())
+    return caught.value
+
+
+@both_clients
+@pytest.mark.parametrize("call", LOCK_CALLS)
+def test_a_long_lock_name_is_refused_before_the_call_needs_a_daemon(tmp_path, kind, call):
+    error = refusal_of(kind, str(tmp_path / "nothing"), LOCK_CALLS[call], HUGE)
+    assert (error.rule, len(str(error)) < 300) == ("E2", True)
+
+
+@both_clients
+def test_an_error_quotes_only_the_start_of_a_long_lock_name(node, kind):
+    for name in (HUGE, HUGE[:5000]):  # only the second one fits into a request
+        for what, call in (LOCK_CALLS | OTHER_CALLS).items():
+            assert len(str(refusal_of(kind, node.url, call, name))) < 300, what
+
+
+def test_an_error_quotes_only_the_start_of_a_long_group_name(node):
+    with vsync.connect(node.url) as client:
+        for name in (HUGE, HUGE[:5000]):
+            for call in (client.join, lambda name: vsync.ReplicatedDict(client, name)):
+                with pytest.raises(vsync.RequestFailed) as caught:
+                    call(name)
+                assert len(str(caught.value)) < 300
+
+
+@both_clients
+def test_too_many_names_are_refused_before_the_rest_is_read(kind):
+    with pytest.raises(dlm.InvalidRequest):
+        kind().all(*map(str, range(129)), None)  # converting the last one would raise TypeError
+
+
 def test_the_name_of_a_client_is_not_cut(node, monkeypatch):
     for target in node, node.url:
         with vsync.connect(target, "n" * 64) as client, client.join("g") as group:

@@ -6,6 +6,7 @@ import grp
 import pwd
 
 from vsync.errors import ConfigError
+from vsync.helpers.text import quoted
 
 
 def user_and_group(user: str, group: str | None) -> tuple[int, int]:
@@ -24,7 +25,8 @@ def user_and_group(user: str, group: str | None) -> tuple[int, int]:
         if group is None:
             return uid, uid
         raise ConfigError(
-            f"there is no group {group!r} on this host; specify an existing group, or a numeric id below 2**31"
+            f"there is no group {quoted(group)} on this host; "
+            "specify an existing group, or a numeric id below 2**31"
         ) from None
 
 

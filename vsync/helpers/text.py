@@ -10,6 +10,7 @@ import shlex
 
 #: Python takes these for printable, and they look like nothing or like a blank.
 _UNSEEN = frozenset("\u034f\u115f\u1160\u17b4\u17b5\u2800\u3164\uffa0")
+_LONGEST_QUOTED = 1200  #: the longest valid name is that of a lock, with four characters for each byte
 
 
 def one_line(text: str) -> str:
@@ -28,6 +29,13 @@ def as_word(text: str) -> str:
     """Return the same for a place among other words: in quotes, unless it is one word itself."""
     line = one_line(text)
     return line if line and line == text and " " not in text else one_line(repr(text))
+
+
+def quoted(name: object) -> str:
+    """Return the ``repr`` of a caller's name whose length is unchecked. Of an oversized one, that is the start."""
+    if isinstance(name, str | bytes) and len(name) > _LONGEST_QUOTED:
+        return f"{name[:32]!r}..."
+    return repr(name)
 
 
 def process_text(pid: int, program: str) -> str:

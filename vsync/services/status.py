@@ -9,6 +9,7 @@ from typing import Any, cast
 
 from vsync.errors import RequestFailed
 from vsync.helpers.lately import LATELY_US
+from vsync.helpers.text import quoted
 from vsync.quorum.counted_node_list import node_list_of
 from vsync.quorum.manual import is_guest, word_of
 from vsync.quorum.policy import PolicyFlags, bootstrapped, evaluate, policy_flags, removal, vetoed_at
@@ -82,7 +83,7 @@ class StatusService(Service):
         """Handle one of ``VERBS``."""
         host = self.host
         if verb not in VERBS:
-            raise RequestFailed("unknown_verb", f"the node supports {', '.join(VERBS)}, not {verb!r}")
+            raise RequestFailed("unknown_verb", f"the node supports {', '.join(VERBS)}, not {quoted(verb)}")
         if verb == "status":
             most = BRIEF_GROUPS if args.get("brief") else None
             host.groups.list_for(session, partial(self._reply_status, session, rid), now, most=most)

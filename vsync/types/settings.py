@@ -13,6 +13,7 @@ from typing import Any
 
 import msgpack
 
+from vsync.helpers.text import quoted
 from vsync.types.timing import Timing, default_keep, limits_ms
 
 __all__ = [
@@ -96,7 +97,7 @@ class Settings:
         known = self.by_key()
         for key, value in values.items():
             if key not in known:
-                raise ValueError(f"there is no setting {key!r}: vsync config show lists them")
+                raise ValueError(f"there is no setting {quoted(key)}: vsync config show lists them")
             kind, wanted = _kind(key, known[key])
             if type(value) not in kind:
                 raise ValueError(f"{key} must be {wanted}, not {value!r}")

@@ -56,9 +56,11 @@ class LockHandles(AnyHandle, Sequence[H]):
         reply = session.request_locks("lock_all", args, records, deadline, True)
         result = await session.outcome(reply, text_of(self._by_name), deadline)
         rows = {row["h"]: row for row in result["locks"]}
+        is_withheld = not claims.in_block and bool(records[0].blocks)  # as in ``LockRequest.granted``
+        holder = (args["xid"], args["owner"]) if claims.in_block or is_withheld else None
         for record in records:
             record.mark_granted(rows[record.serial])
-            record.holder, record.relied_on = (args["xid"], args["owner"]) if claims.in_block else None, True
+            record.holder, record.relied_on = holder, True
         if limit:
             await first._start_hold_limit(records, requested_at, deadline)
         await session.wait_until_awake(deadline)
@@ -70,6 +72,8 @@ class LockHandles(AnyHandle, Sequence[H]):
                 await part._wait_for_lease(deadline)
         if records[0].keep:
             await first._keep_now(deadline, *others)
+        for record in records if is_withheld else ():
+            record.pass_to(None)
 
     @property
     def _parts(self) -> Sequence[H]:
@@ -138,7 +142,7 @@ class LockHandles(AnyHandle, Sequence[H]):
         return f"<{type(self).__name__} {', '.join(map(repr, self._parts))}>"
 
 
-def merged(names: Iterable[NameAndMode], default: Mode | str) -> dict[bytes, Mode]:
+def merged(names: Sequence[NameAndMode], default: Mode | str) -> dict[bytes, Mode]:
     """Return the names in their order, each once, with its mode. Raises ``InvalidRequest`` for none or too many."""
     found: dict[bytes, Mode] = {}
     default = Mode.of(default)
@@ -148,10 +152,10 @@ def merged(names: Iterable[NameAndMode], default: Mode | str) -> dict[bytes, Mod
             raise TypeError(f"the second item of {each!r} is the mode: put it into the name, or pass a dlm.Mode")
         name, mode = name_bytes(given), Mode.of(wanted)
         found[name] = _including(found.get(name, mode), mode)
+        if len(found) > MAX_TOGETHER:  # in the loop, because the rest may be millions
+            raise InvalidRequest(f"at most {MAX_TOGETHER} names can be locked together, not {len(names)}")
     if not found:
         raise InvalidRequest("at least one lock name is required")
-    if len(found) > MAX_TOGETHER:
-        raise InvalidRequest(f"at most {MAX_TOGETHER} names can be locked together, not {len(found)}")
     return found
 
 

@@ -465,6 +465,7 @@ class LockClient(Generic[H]):
         tells: bool = False, sent: LockRequest[H] | None = None, max_hold: Timeout = None,
     ) -> Flow[H]:  # fmt: skip
         """The general path of ``acquire``."""
+        refusals.check_length(name)
         connection = self._connection
         choice = connection.keep if keep is None else checked_keep(keep)
         if (limit := None if max_hold is None else checked_max_hold(max_hold)) is not None:

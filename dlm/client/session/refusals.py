@@ -13,7 +13,7 @@ from dlm.protocol import arguments
 from dlm.protocol.arguments import BadArgument
 from dlm.types.deadlock import cycle_from, cycle_text
 from dlm.types.locks import LOW_LEVEL, Flag, Holder
-from dlm.types.names import name_bytes, name_text
+from dlm.types.names import MAX_TOGETHER, name_bytes, name_text
 from vsync import errors as vsync_errors
 from vsync.errors import RequestFailed
 from vsync.helpers.url import check_options
@@ -24,6 +24,7 @@ UNREAD = (
     "stopped or overloaded, so make fewer calls at a time or give it more CPU time"
 )
 _TRY_THE_DEMO = "; `vsync demo --dir .vsync` starts a node for development"
+_LONGEST_NAMES = MAX_TOGETHER * (arguments.MAX_NAME + len(" + "))  #: of a valid multi-lock
 _VALUE_REFUSALS = frozenset({"too_many", "permission", "outdated", "no_state_dir"})
 
 #: reason of a loss -> its text in exceptions
@@ -191,8 +192,16 @@ def bad_argument(bad: BadArgument, name: bytes = b"") -> errors.InvalidRequest:
 
 def _about(name: bytes, rule: str) -> str:
     """Return the beginning of a message. A name that is refused as too long is cut."""
-    text = f"{name_text(name)[:32]}..." if rule == "E2" else name_text(name)
+    is_too_long = rule == "E2" or len(name) > _LONGEST_NAMES
+    text = f"{name_text(name[:128])[:32]}..." if is_too_long else name_text(name)
     return f"lock {text!r}: " if name else ""
+
+
+def check_length(name: bytes) -> None:
+    """Raise ``InvalidRequest`` for a lock name that is too long, before the call waits for a daemon or sends it."""
+    if len(name) > arguments.MAX_NAME:
+        with refusing(name):
+            arguments.name({"name": name})
 
 
 def recipe_name(name: str | bytes) -> bytes:

@@ -225,6 +225,32 @@ def test_a_task_that_still_works_learns_of_the_release_and_publishes_nothing(riv
     assert not reader.value_valid
 
 
+@pytest.mark.parametrize(
+    ("take", "last_step"),
+    [
+        (KINDS["term"], "dlm.recipes.election.TermBase._announce"),
+        (lambda locks: locks.acquire("x", keep=True), "dlm.client.session.handle.LockHandle._keep_now"),
+        (lambda locks: locks.acquire_all("x", keep=True), "dlm.client.session.handle.LockHandle._keep_now"),
+    ],
+)
+def test_a_block_does_not_own_what_a_call_has_yet_to_return(rival, monkeypatch, take, last_step):
+    async def stall(*_):
+        is_granted.set()
+        await may_return.wait()
+
+    async def main():
+        async with dlm.AsyncClient() as locks:
+            task = asyncio.create_task(take(locks))
+            await is_granted.wait()
+        may_return.set()
+        assert (await task).valid
+        await locks.close()
+
+    is_granted, may_return = asyncio.Event(), asyncio.Event()
+    monkeypatch.setattr(last_step, stall)
+    asyncio.run(main())
+
+
 def test_the_end_of_a_block_looks_only_at_its_own_locks(play, monkeypatch):
     looks, ends_with_block = [], Record.ends_with_block
     monkeypatch.setattr(Record, "ends_with_block", lambda self: looks.append(self) or ends_with_block(self))
