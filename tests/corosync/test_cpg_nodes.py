@@ -80,7 +80,7 @@ def test_the_quorums_news_may_come_before_or_after_that_of_the_group(hosts, node
 @pytest.mark.live
 def test_a_quick_restart_with_the_same_pid_is_another_member(hosts, nodes):
     a, b, c = nodes
-    with dlm.Client(a) as first, dlm.Client(b) as second:
+    with closing(dlm.Client(a)) as first, closing(dlm.Client(b)) as second:
         fence = first.acquire("x", timeout=30).fence
         a.stop(graceful=False)
         view(hosts.node(A), b, c)

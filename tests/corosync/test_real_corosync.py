@@ -3,6 +3,7 @@
 import os
 import signal
 import subprocess
+from contextlib import closing
 
 import pytest
 
@@ -74,7 +75,7 @@ def test_corosync_forbids_what_the_own_votes_allow(cluster):
         words = ["corosync-cmapctl", "-s", "quorum.expected_votes", "u32", str(votes)]
         subprocess.run([*cluster.inside("a"), *words], check=True)
 
-    with dlm.connect(cluster["a"].url) as locks:
+    with closing(dlm.connect(cluster["a"].url)) as locks:
         held = locks.acquire("forbidden", timeout=60)
         expect(9)
         cluster.wait(lambda: "corosync reports no quorum" in found(cluster, Level.CRITICAL), "no veto", 30)

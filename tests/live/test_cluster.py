@@ -193,7 +193,10 @@ def test_a_group_sees_each_end_once_and_everything_in_one_order(cluster: LiveClu
 
 def test_a_stopped_daemon(cluster: LiveCluster) -> None:
     """Its clients' handles end by themselves, before anybody else gets the locks."""
-    with dlm.connect(cluster["c"].url) as there, dlm.connect(cluster["a"].url) as here:
+    with (
+        contextlib.closing(dlm.connect(cluster["c"].url)) as there,
+        contextlib.closing(dlm.connect(cluster["a"].url)) as here,
+    ):
         told: list[str] = []
         held = there.acquire("n", on_lost=lambda _, reason: told.append(reason))
         held.check()
@@ -286,7 +289,7 @@ def test_leaving_is_not_dying(cluster: LiveCluster) -> None:
 
         cluster.restart("c")
         cluster.wait_view(["a", "b", "c"])
-        with dlm.connect(cluster["c"].url) as there:
+        with contextlib.closing(dlm.connect(cluster["c"].url)) as there:
             held, waiter = there.acquire("n"), Waiter(here, "n")
             cluster.kill("c")
             until(lambda: grants_wait(cluster, "b"), "a view that holds back grants")
@@ -317,7 +320,7 @@ def after(views: SimpleQueue[ClusterView], wanted: Callable[[ClusterView], objec
 
 
 def test_a_node_without_quorum_says_so(cluster: LiveCluster) -> None:
-    with dlm.connect(cluster["b"].url) as here:
+    with contextlib.closing(dlm.connect(cluster["b"].url)) as here:
         held = here.acquire("n")
         cluster.kill("a")
         cluster.kill("c")

@@ -84,7 +84,7 @@ def hears_joins(cluster: LiveCluster, name: str, joins: int) -> None:
 
 
 def test_the_heir_of_a_killed_node_waits_for_its_lease_and_no_longer(cluster: LiveCluster) -> None:
-    with dlm.connect(cluster["a"].url) as locks:
+    with contextlib.closing(dlm.connect(cluster["a"].url)) as locks:
         held = locks.acquire("x", timeout=20)
         heir = Heir(cluster, "b", "x")
         deadline = locks._latest_session.lease()[1]
@@ -99,7 +99,7 @@ def test_the_heir_of_a_killed_node_waits_for_its_lease_and_no_longer(cluster: Li
 
 def test_with_stable_answers_only_what_the_dead_node_had_waits_for_its_lease(stable: LiveCluster) -> None:
     all_grant(stable)
-    with dlm.connect(stable["a"].url) as locks:
+    with contextlib.closing(dlm.connect(stable["a"].url)) as locks:
         held = locks.acquire("held", timeout=20)
         heir = Heir(stable, "b", "held")
         deadline = locks._latest_session.lease()[1]
@@ -112,7 +112,7 @@ def test_with_stable_answers_only_what_the_dead_node_had_waits_for_its_lease(sta
 
 
 def test_the_heir_of_a_node_that_leaves_waits_for_nothing(cluster: LiveCluster) -> None:
-    with dlm.connect(cluster["a"].url) as locks:
+    with contextlib.closing(dlm.connect(cluster["a"].url)) as locks:
         held = locks.acquire("x", timeout=20, keep=False)
         heir = Heir(cluster, "b", "x")
         began = boot_us()

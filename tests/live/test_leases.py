@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import closing
 
 import pytest
 
@@ -30,7 +31,7 @@ def test_a_daemon_with_a_longer_lease_stands_still(cluster: LiveCluster) -> None
     differs = "[timing] lease_ms differs: 6000 at a, b; 30000 at c. The shortest applies to all; make them equal"
     until(lambda: status(cluster, "a")["services"]["dlm"]["notice"] == differs, "the status names the difference")
     assert differs in cluster["a"].log.read_text()
-    with dlm.connect(cluster["c"].url) as there, dlm.connect(cluster["a"].url) as here:
+    with closing(dlm.connect(cluster["c"].url)) as there, closing(dlm.connect(cluster["a"].url)) as here:
         held = there.acquire("critical", timeout=60)
         assert held.valid
         cluster.stop("c")

@@ -75,7 +75,10 @@ def test_who_is_cut_off_leaves_a_primary_pair(net: NetnsCluster, victim: str, wa
 
 
 def test_partition_heal_and_what_becomes_of_locks(net: NetnsCluster) -> None:
-    with dlm.connect(net["a"].url) as here, dlm.connect(net["c"].url) as there:
+    with (
+        contextlib.closing(dlm.connect(net["a"].url)) as here,
+        contextlib.closing(dlm.connect(net["c"].url)) as there,
+    ):
         kept, lost = here.acquire("kept", timeout=20), there.acquire("lost", timeout=20)
         fences = kept.fence, lost.fence
         net.network.cut("c")
@@ -99,7 +102,7 @@ def test_partition_heal_and_what_becomes_of_locks(net: NetnsCluster) -> None:
 
 
 def test_nobody_has_a_majority_and_all_come_back(net: NetnsCluster) -> None:
-    with dlm.connect(net["b"].url) as locks:
+    with contextlib.closing(dlm.connect(net["b"].url)) as locks:
         held = locks.acquire("x", timeout=20)
         for name in net.names:
             net.network.cut(name)

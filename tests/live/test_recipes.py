@@ -165,7 +165,10 @@ def test_a_killed_holders_permits_come_back(unharmed: LiveCluster) -> None:
 
 
 def test_permits_of_a_killed_node_come_back(cluster: LiveCluster) -> None:
-    with dlm.connect(cluster["c"].url) as here, dlm.connect(cluster["a"].url) as there:
+    with (
+        contextlib.closing(dlm.connect(cluster["c"].url)) as here,
+        contextlib.closing(dlm.connect(cluster["a"].url)) as there,
+    ):
         permit = here.semaphore("pool", 1).acquire(LONG_S)
         waits = Later(lambda: there.semaphore("pool", 1).acquire(LONG_S))
         until(lambda: there.contenders("pool/permits"), "somebody waits for the permit")

@@ -25,5 +25,7 @@ def test_a_busy_holder_is_not_valid_beside_the_next_one(cluster):
             async with await locks.space("jobs") as again, again.lock("x", timeout=60) as held:
                 assert held.valid
             assert old.lost.reason == "released"
+            with pytest.raises(dlm.LockLost):
+                await old.release()
 
     asyncio.run(hold_without_reading())

@@ -7,6 +7,7 @@ import signal
 import ssl
 import stat
 import subprocess
+from contextlib import closing
 from dataclasses import replace
 
 import msgpack
@@ -59,7 +60,7 @@ def test_old_client_keys_work_after_all_disks_are_lost_and_no_lock_has_two_holde
     hosts("b", "backup", "saved")
     assert stat.S_IMODE((hosts.folder / "saved").stat().st_mode) == 0o600
     # The holder's node does not come back, so nothing tells it that its lock is gone.
-    with dlm.connect(remote_url(hosts, "c")) as old_client:
+    with closing(dlm.connect(remote_url(hosts, "c"))) as old_client:
         held = old_client.acquire("x", keep=True, timeout=60)
         until(lambda: held.kept, "a kept lock")
         for name in "abc":

@@ -9,6 +9,7 @@ import signal
 import subprocess
 import sys
 import tarfile
+from contextlib import closing
 from dataclasses import replace
 
 import pytest
@@ -307,7 +308,7 @@ def test_hand_written_files_are_adopted_by_one_command(hosts):
     for name in "abc":
         hosts.start(name)
     url = f"vsync://{hosts.address('b')}?key={hosts.folder}/web.key"
-    with dlm.connect(url) as locks:
+    with closing(dlm.connect(url)) as locks:
         held = locks.acquire("job", timeout=60)
         assert "vsync adopt" in hosts.refusal("a", "invite")
         assert "vsync adopt" in hosts.refusal("a", "init")

@@ -1,6 +1,7 @@
 """What the commands do to the locks of a single node, which keeps them."""
 
 import json
+from contextlib import closing
 
 import pytest
 
@@ -44,7 +45,7 @@ def test_no_lock_is_valid_when_the_only_node_has_left(hosts, before):
     """``vsync init`` may follow, and its cluster grants immediately."""
     hosts.init()
     hosts("a", "config", "set", "timing.keep_ms=8000")
-    with dlm.connect(hosts.url("a")) as locks:
+    with closing(dlm.connect(hosts.url("a"))) as locks:
         held = locks.acquire("job", timeout=LONG_S, keep=None if before == "nothing" else True)
         if before == "stop":
             hosts("a", "stop")
@@ -57,7 +58,7 @@ def test_no_lock_is_valid_when_the_only_node_has_left(hosts, before):
 def test_no_lock_is_valid_when_the_only_node_has_left_after_its_lease_was_lowered(hosts):
     hosts.init()
     hosts("a", "config", "set", "timing.keep_ms=3000", "timing.lease_ms=20000")
-    with dlm.connect(hosts.url("a")) as locks:
+    with closing(dlm.connect(hosts.url("a"))) as locks:
         held = locks.acquire("job", timeout=LONG_S, keep=True)
         hosts("a", "config", "set", "timing.lease_ms=4000")
         assert json.loads(hosts("a", "leave", "--yes", "--json"))["outcome"] == "ended"
@@ -68,7 +69,7 @@ def test_no_lock_is_valid_when_the_only_node_has_left_with_a_full_disk(hosts):
     with small_disk(hosts.folder / "a") as disk:
         hosts.init()
         hosts("a", "config", "set", "timing.keep_ms=25000")
-        with dlm.connect(hosts.url("a")) as locks:
+        with closing(dlm.connect(hosts.url("a"))) as locks:
             held = locks.acquire("job", timeout=LONG_S, keep=True)
             fill(disk)
             hosts.attempt("a", "leave", "--yes")

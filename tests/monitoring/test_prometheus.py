@@ -128,7 +128,7 @@ def test_a_node_freezes_with_a_lock_and_nobody_fences_it(scene, prometheus):
     cluster = scene.cluster
     with contextlib.closing(dlm.connect(cluster["a"].url)) as locks:
         locks.create_space("disk", fencing=True, recovery=True)
-    with dlm.connect(cluster["c"].url, space="disk") as locks:
+    with contextlib.closing(dlm.connect(cluster["c"].url, space="disk")) as locks:
         held = locks.acquire("journal", timeout=60)
         cluster.stop("c")
         try:

@@ -5,6 +5,7 @@ import os
 import tarfile
 import threading
 import tomllib
+from contextlib import closing
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -54,7 +55,7 @@ def test_a_daemon_that_runs_stands_still_and_is_dead(report, monkeypatch):
     cluster = LiveCluster(2)
     a = cluster["a"]
     a.config.write_text(a.config.read_text() + AGENT)
-    with cluster, dlm.connect(a.url, space="shop") as locks, vsync.connect(a.url) as client:
+    with cluster, closing(dlm.connect(a.url, space="shop")) as locks, vsync.connect(a.url) as client:
         held = locks.acquire("invoices/42", timeout=60)
         held.convert("PW", value=b"SECRET-value")
         group = client.join("workers", data="SECRET-data")

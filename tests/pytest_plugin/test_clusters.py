@@ -95,6 +95,8 @@ def test_a_lock_is_broken_from_the_loop_of_its_holder(either):
             assert [one.fence for one in either.break_lock("x", space="s")] == [held.fence]
             assert held.lost.reason == "broken"
             assert (await waiting).fence > held.fence
+            with pytest.raises(dlm.LockLost):
+                await held.release()
 
     asyncio.run(main())
 

@@ -7,12 +7,13 @@ lock has been lost.
 import json
 import sys
 from collections import Counter
+from contextlib import closing
 
 import dlm
 
 url, prefix, count, kind = sys.argv[1:]
 
-with dlm.connect(url, keep=True if kind == "kept" else None) as locks:
+with closing(dlm.connect(url, keep=True if kind == "kept" else None)) as locks:
     names = [f"{prefix}/{number}" for number in range(int(count))]
     held = {name: locks.acquire(name, timeout=90) for name in names}
     assert all(each.kept == (kind == "kept") for each in held.values())

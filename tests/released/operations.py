@@ -4,6 +4,7 @@ It holds locks at the node with the URL ``HERE``, and has their rivals and partn
 """
 
 import sys
+from contextlib import closing
 
 import dlm
 import vsync
@@ -11,9 +12,9 @@ import vsync
 LIMIT_S = 30
 space, here, there = sys.argv[1:]
 
-with dlm.connect(here, name="holder") as holder, dlm.connect(there) as operator:
+with closing(dlm.connect(here, name="holder")) as holder, closing(dlm.connect(there)) as operator:
     operator.create_space(space, answer="stable")
-    with holder.space(space, create=False) as mine, operator.space(space) as theirs:
+    with closing(holder.space(space, create=False)) as mine, closing(operator.space(space)) as theirs:
         both = mine.acquire_all("one", "two", timeout=LIMIT_S)
         assert theirs.try_lock("two") is None
         holder.set_space(space, answer="delivery", lock_delay=0.1)

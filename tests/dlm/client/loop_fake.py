@@ -34,8 +34,8 @@ class LoopFake(FakeChannel):
 async def opened() -> AsyncIterator[tuple[LoopFake, dlm.AsyncClient]]:
     """A channel, and a client over it."""
     channel = LoopFake()
-    async with dlm.AsyncClient._over(channel, clock_us=lambda: channel.now) as locks:
-        try:
-            yield channel, locks
-        finally:
-            await locks.close()
+    locks = await dlm.AsyncClient._over(channel, clock_us=lambda: channel.now).open()
+    try:
+        yield channel, locks
+    finally:
+        await locks.close()

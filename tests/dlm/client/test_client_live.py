@@ -8,6 +8,7 @@ import subprocess
 import sys
 import threading
 from collections.abc import Iterator
+from contextlib import closing
 
 import pytest
 
@@ -160,7 +161,7 @@ def test_a_stopped_nodes_handle_ends_before_another_is_granted(cluster: LiveClus
 
 
 def test_a_node_alone_waits_for_quorum_or_says_so(cluster: LiveCluster) -> None:
-    with dlm.connect(cluster["c"].url) as locks:
+    with closing(dlm.connect(cluster["c"].url)) as locks:
         held = locks.acquire("alone", timeout=LONG_S)
         cluster.kill("a")
         cluster.kill("b")

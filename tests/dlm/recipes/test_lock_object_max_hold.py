@@ -2,6 +2,7 @@
 
 import contextlib
 import pickle
+from contextlib import closing
 
 import pytest
 
@@ -23,13 +24,13 @@ def cluster():
 
 @pytest.fixture
 def locks(cluster):
-    with cluster.connect("a") as client:
+    with closing(cluster.connect("a")) as client:
         yield client
 
 
 @pytest.fixture
 def rival(cluster):
-    with cluster.connect("b") as client:
+    with closing(cluster.connect("b")) as client:
         yield client
 
 

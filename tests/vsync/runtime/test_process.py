@@ -189,7 +189,7 @@ def test_no_python_to_start(monkeypatch: pytest.MonkeyPatch, folders: Path) -> N
 
 @pytest.mark.timing
 def test_its_death_is_a_failure(folders: Path) -> None:
-    with vsync.Node(config=configs()[0], process=True) as node, dlm.Client(node) as locks:
+    with vsync.Node(config=configs()[0], process=True) as node, contextlib.closing(dlm.Client(node)) as locks:
         held = locks.acquire("n", timeout=60)
         os.kill(node.pid, signal.SIGKILL)
         assert node.wait(20)

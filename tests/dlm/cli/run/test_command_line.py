@@ -8,6 +8,7 @@ import signal
 import subprocess
 import sys
 import time
+from contextlib import closing
 
 import pytest
 
@@ -30,7 +31,7 @@ def cluster():
 
 @pytest.fixture
 def locks(cluster):
-    with dlm.connect(cluster["b"].url, name="backup") as client:
+    with closing(dlm.connect(cluster["b"].url, name="backup")) as client:
         client.acquire("ready", timeout=LONG_S).release()
         yield client
 

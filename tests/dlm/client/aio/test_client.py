@@ -488,9 +488,9 @@ async def test_handles_are_marked_lost_before_the_channel_is_closed() -> None:
         close()
 
     channel.close = look_and_close  # type: ignore[method-assign]
-    async with dlm.AsyncClient._over(channel, clock_us=lambda: channel.now) as locks:
-        held = await locks.acquire("x")
-        await locks.close()
+    locks = dlm.AsyncClient._over(channel, clock_us=lambda: channel.now)
+    held = await locks.acquire("x")
+    await locks.close()
     assert seen == [("session_closed", 1)]
     assert locks.closed
     with pytest.raises(dlm.NotConnected):

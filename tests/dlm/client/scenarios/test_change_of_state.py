@@ -254,6 +254,9 @@ async def _tasks(three: Three) -> None:
         assert await again.lost in ("lease", "daemon_gone")
         await soon(lambda: again.lost.reason == "daemon_gone", "the loss for good")
         await soon(lambda: at_c.closed, "the end of the session")
+        for lost in (mine, again):
+            with pytest.raises(dlm.LockLost):
+                await lost.release()
         await keeper.release()
 
 

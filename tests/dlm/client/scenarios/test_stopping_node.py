@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import closing
+
 import pytest
 
 import dlm
@@ -13,7 +15,7 @@ from tests.dlm.client.embedded import single_node
 def test_a_stop_ends_with_the_goodbye_although_it_waits_for_a_whole_lease(monkeypatch):
     """Without the goodbye the node counts as failed, and may be fenced."""
     monkeypatch.setattr("vsync.runtime.thread.LEAVE_S", 0.2)
-    with single_node() as node, dlm.connect(node) as locks:
+    with single_node() as node, closing(dlm.connect(node)) as locks:
         locker = node._running._core.by_name["dlm"]
         locks._connection.confirms_breaks = False
         held = locks.acquire("x", timeout=30)

@@ -5,6 +5,7 @@ import functools
 import queue
 import threading
 from collections import deque
+from contextlib import closing
 from unittest import mock
 
 import pytest
@@ -41,7 +42,7 @@ def generator(held, reason):
 
 @pytest.fixture
 def client(dlm_cluster):
-    with dlm.connect() as locks:
+    with closing(dlm.connect()) as locks:
         yield locks
 
 

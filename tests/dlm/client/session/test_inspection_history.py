@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
+from contextlib import closing
 from typing import Any
 
 import pytest
@@ -29,7 +30,7 @@ def locks(node: vsync.Node, monkeypatch: pytest.MonkeyPatch) -> Iterator[dlm.Cli
         return dlm.Client(node, **more)
 
     monkeypatch.setattr(dlm, "connect", connect)
-    with dlm.Client(node) as locks:
+    with closing(dlm.Client(node)) as locks:
         yield locks
 
 

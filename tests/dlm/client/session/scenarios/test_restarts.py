@@ -297,7 +297,9 @@ async def test_a_coroutine_as_on_lost_ends_before_anything_new_is_granted(host):
             events.append(reason)
 
     async with dlm.AsyncClient(host.address(), patience=LONG_S) as locks:
-        await locks.acquire("a", on_lost=on_lost)
+        held = await locks.acquire("a", on_lost=on_lost)
         host.restart()
         async with locks.lock("b"):
             assert len(events) == 1
+        with pytest.raises(dlm.LockLost):
+            await held.release()
