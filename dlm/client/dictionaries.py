@@ -23,7 +23,10 @@ def new_dictionary(
 ) -> Any:
     """Return a dictionary that waits, reconnects and raises like the client that has the connection ``locks``."""
     new_connection, kind = (getattr(late_import(module), key) for module, key in classes)
-    own = new_connection(locks.target, locks.name, locks.reconnect)
+    target, session = locks.target, locks.session
+    if target is None and session is not None and not session.closed:  # $VSYNC_URL may have changed since
+        target = getattr(session.channel, "url", None)
+    own = new_connection(target, locks.name, locks.reconnect)
     own.not_connected, own.forked_process, own.patience = locks.not_connected, locks.forked_process, locks.patience
     locks.dictionaries[own] = None  # first: either ``close`` finds it, or this finds the client closed
     if locks.closed:

@@ -30,6 +30,13 @@ def test_one_client_opens_a_dictionary_several_times(cluster):
         one["tea"] = 1
 
 
+def test_it_uses_the_daemon_of_the_clients_session(cluster, monkeypatch, tmp_path):
+    locks = dlm.connect()
+    monkeypatch.setenv("VSYNC_URL", str(tmp_path / "never/set/up"))
+    with locks.dictionary("same") as shop:
+        assert shop.copy() == {}
+
+
 def test_both_clients_open_it_through_an_embedded_node():
     async def read():
         async with dlm.AsyncClient(node).dictionary("shop") as shop:
