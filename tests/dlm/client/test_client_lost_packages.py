@@ -33,7 +33,8 @@ def lose_packages():
 #: The library imports these names only on first use.
 USE_ALL_NAMES = """
 for name in dlm.__all__:
-    if not name.startswith("Async") and name not in ("CancelOnLost", "Access", "FencedResource"):
+    is_for_dictionaries = name in ("MISSING", "ReplicatedDict")  # of no use without the replicas, which load late
+    if not (name.startswith(("Async", "CancelOnLost", "Access", "FencedResource")) or is_for_dictionaries):
         getattr(dlm, name)
 """
 
