@@ -54,6 +54,7 @@ if TYPE_CHECKING:
     from vsync.replicas.async_dictionary import AsyncReplicatedDict
     from vsync.replicas.dictionary import ReplicatedDict
     from vsync.replicas.entries import MISSING
+    from vsync.replicas.replay import is_replay
     from vsync.replicas.replica import Replica
     from vsync.runtime.node import Node
     from vsync.transport.cluster_key import ClusterKey, load_key
@@ -68,7 +69,7 @@ __all__ = [
     "ForkedProcess", "Group", "GroupWatch", "Message", "MessageTooLarge", "Node", "NodeLife", "NotConnected",
     "NotMember", "NotSafe", "OutdatedMember", "Part", "Peer", "Process", "Replica", "ReplicatedDict",
     "RequestFailed", "ResultLost", "SnapshotError", "StateDirectoryError", "StateLost", "Timing",
-    "TransportConfig", "TransportError", "View", "VsyncError", "connect", "delete_state", "load_key",
+    "TransportConfig", "TransportError", "View", "VsyncError", "connect", "delete_state", "is_replay", "load_key",
 ]  # fmt: skip
 
 _HOME = {
@@ -97,6 +98,7 @@ _HOME = {
     "View": "vsync.client.events",
     "connect": "vsync.client.connect",
     "delete_state": "vsync.replicas.admin",
+    "is_replay": "vsync.replicas.replay",
     "load_key": "vsync.transport.cluster_key",
 }
 

@@ -10,7 +10,7 @@ from vsync.client.aio import AsyncClient, Embedded
 from vsync.client.session_groups import FINISH_S
 from vsync.replicas.aio import AsyncReplica
 from vsync.replicas.dictionary import BaseDict
-from vsync.replicas.entries import CLEAR, MISSING, Key, OnChange, Source, change
+from vsync.replicas.entries import CLEAR, MISSING, Key, OnChange, Source, absent, change
 from vsync.replicas.importing import SnapshotPath
 
 
@@ -46,8 +46,12 @@ class AsyncReplicatedDict(BaseDict):
         )
 
     async def open(self) -> Self:
-        """Join the group, and return this dictionary. See :meth:`vsync.AsyncReplica.open`."""
+        """Wait for the data while the cluster is available, and return this dictionary.
+
+        See :meth:`vsync.AsyncReplica.open` for the exceptions.
+        """
         await self._replica.open()
+        await self._await_entries()
         return self
 
     async def get(self, key: Key, default: Any = None, *, timeout: float | None = None) -> Any:
@@ -125,7 +129,7 @@ class AsyncReplicatedDict(BaseDict):
 
     async def __getitem__(self, key: Key) -> Any:
         if (value := await self.get(key, MISSING)) is MISSING:
-            raise KeyError(key)
+            raise absent(key)
         return value
 
     async def __aiter__(self) -> AsyncIterator[Key]:

@@ -14,6 +14,7 @@ from vsync.ipc.reply import Reply
 from vsync.replicas.driver.environment import Runtime
 from vsync.replicas.driver.flows import Driver
 from vsync.replicas.driver.steps import Calls, Options, check_version, plain
+from vsync.replicas.exiting import finish_at_exit
 from vsync.replicas.importing import SnapshotPath
 from vsync.replicas.link import Machine
 
@@ -100,6 +101,12 @@ class BaseReplica:
         if shared is None:
             driver.ended.then(connection.close_now)
         runtime.start(driver.run())
+        finish_at_exit(self._at_exit, driver.ended)
+
+    def _at_exit(self, deadline: float) -> None:
+        """Only report the open writes. To run an event loop again would also run the program's other tasks."""
+        if self._calls.member.outbox.has_submitted_writes:
+            self._calls.report_unconfirmed("its event loop has stopped: await close(), or use asyncio.run")
 
     async def _write(self, data: bytes, timeout: float | None, version: int = 0, shrinks: bool = False) -> Reply:
         self._check_caller()

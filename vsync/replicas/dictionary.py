@@ -20,6 +20,7 @@ from vsync.replicas.entries import (
     Key,
     OnChange,
     Source,
+    absent,
     change,
     change_if,
     changes,
@@ -38,6 +39,7 @@ class BaseDict:
         plain(on_change=on_change)
         self._close_was_called = False
         self._entries = entries = Entries(on_change)
+        entries.is_muted = True
         self._functions: dict[str, Any] = {"apply": entries.apply, "save": entries.save, "load": entries.load}
 
     @property
@@ -58,13 +60,34 @@ class BaseDict:
     def peek(self, key: Key, default: Any = None) -> Any:
         """Return the value of ``key`` in the local copy without waiting, or ``default`` if the key is absent.
 
-        The local copy may be out of date, or may not have been loaded yet.
+        The local copy may be out of date. Opening the dictionary loads it, unless the cluster is unavailable.
 
         Raises:
+            NotConnected: The copy has not been loaded yet. :meth:`~vsync.ReplicatedDict.get` waits for that.
+            NotMember: The dictionary is not open, or was closed before it had received the state.
             Diverged: This copy is known to differ from the others.
         """
         self._replica.check()
+        if not self._entries.is_loaded:
+            calls = self._replica._calls
+            if calls.error is not None:
+                raise calls.error()
+            why = calls.member.waits_for()
+            raise calls.connection.not_connected(
+                f"{self._replica.name!r} is not loaded yet: {why}; get() waits for it"
+            )
         return self._entries.get(key, default)
+
+    async def _await_entries(self) -> None:
+        """Finish opening. If that is interrupted, the program has no object to close."""
+        driver, entries = self._replica._driver, self._entries
+        try:
+            await driver.await_state(lambda: entries.is_loaded)
+        except BaseException:
+            driver.leave()
+            raise
+        driver.calls.before_step = entries.unmute
+        driver.calls.inbox._wake()
 
     async def _copy(self, timeout: float | None) -> dict[Key, Any]:
         if self._close_was_called and self.handed_over is not None and self._entries.is_loaded:
@@ -104,6 +127,9 @@ class ReplicatedDict(BaseDict):
 
     Keys are strings, bytes or integers, and values are anything that msgpack can encode. Other types raise
     ``TypeError``. Leaving the ``with`` block closes the dictionary, which lasts until :func:`~vsync.delete_state`.
+
+    The constructor waits for the data while the cluster is available. If it is not, or if the state is lost or
+    refused, the constructor returns, and the calls wait or raise.
 
     All reads and writes except :meth:`~vsync.ReplicatedDict.peek` are linearizable. Their ``timeout`` is in
     seconds, and ``None`` sets no limit. Reads wait and raise exceptions like :meth:`vsync.Replica.sync`, and writes
@@ -149,6 +175,7 @@ class ReplicatedDict(BaseDict):
         self._replica: Replica = Replica(
             node, name, **self._functions, permissions=permissions, reconnect=reconnect, snapshot=snapshot
         )
+        run(self._await_entries())
 
     def get(self, key: Key, default: Any = None, *, timeout: float | None = None) -> Any:
         """Return the latest value of ``key``, or ``default`` if the key is absent."""
@@ -244,7 +271,7 @@ class ReplicatedDict(BaseDict):
 
     def __getitem__(self, key: Key) -> Any:
         if (value := self.get(key, MISSING)) is MISSING:
-            raise KeyError(key)
+            raise absent(key)
         return value
 
     def __setitem__(self, key: Key, value: Any) -> None:
@@ -252,7 +279,7 @@ class ReplicatedDict(BaseDict):
 
     def __delitem__(self, key: Key) -> None:
         if not self.delete(key):
-            raise KeyError(key)
+            raise absent(key)
 
     def __contains__(self, key: Key) -> bool:
         self._replica.sync()

@@ -31,6 +31,7 @@ MISSING = _Missing.MISSING  #: Used in place of a value when a key is absent fro
 _BULK = 0xC1
 _UPDATE = bytes([_BULK, 0])  #: followed by any number of writes of ``change``, for distinct keys
 CLEAR = bytes([_BULK, 1])  #: the write that removes all keys
+_QUOTED = 100  #: characters of a key in an error
 _PAIR, _NIL = 0x92, 0xC0  # in msgpack
 
 Key = str | bytes | int
@@ -62,6 +63,8 @@ class Entries:
         self.staged: Entries | None = None
         self.is_loaded = False
         self.on_change = on_change
+        #: While the dictionary opens, because ``on_change`` may use the variable to which it is yet to be assigned.
+        self.is_muted = False
 
     def get(self, key: Key, default: Any = None) -> Any:
         """Return a value."""
@@ -93,7 +96,7 @@ class Entries:
         Return ``None`` if that value is not the expected one. The write is a list of one item.
         """
         old = self._packed.get(_checked(key))
-        return _pack_plain([(key, _pack(value), _digest(old))]) if _equal(old, _pack(expected)) else None
+        return _pack_plain([(_storable(key), _pack(value), _digest(old))]) if _equal(old, _pack(expected)) else None
 
     def apply(self, write: bytes) -> bool:
         """Do a write. Return whether the key was there, or for a conditional one whether its value was expected."""
@@ -159,6 +162,12 @@ class Entries:
         for key in old | self._packed if self.on_change is not None else ():
             self._tell(key, old.get(key), self._packed.get(key))
 
+    def unmute(self) -> None:
+        """Tell of all entries that have arrived while it was muted."""
+        self.is_muted = False
+        for key, packed in self._packed.items() if self.on_change is not None else ():
+            self._tell(key, None, packed)
+
     def tell_since(self, earlier: Mapping[Key, Any]) -> None:
         """Tell of each key whose value differs from its ``earlier`` one."""
         for key, value in earlier.items():
@@ -166,7 +175,8 @@ class Entries:
 
     def _tell(self, key: Key, old: bytes | None, new: bytes | None) -> None:
         try:
-            if old != new and (on_change := self.on_change) is not None:  # another thread may remove it
+            on_change = self.on_change  # another thread may remove it
+            if old != new and on_change is not None and not self.is_muted:
                 on_change(key, _unpack(old), _unpack(new))
         except Exception as error:  # noqa: BLE001 - it is not the writer's error, and must not make this copy differ
             report(error)
@@ -174,12 +184,12 @@ class Entries:
 
 def change(key: Key, value: Any) -> bytes:
     """Return the write that sets a key, or deletes it if ``value`` is ``MISSING``. Raises ``TypeError``."""
-    return _pack_plain((_checked(key), _pack(value)))
+    return _pack_plain((_storable(key), _pack(value)))
 
 
 def change_if(key: Key, expected: Any, value: Any) -> bytes:
     """As ``change``, if the key has a value that equals ``expected``."""
-    return _pack_plain((_checked(key), _pack(value), _pack(expected)))
+    return _pack_plain((_storable(key), _pack(value), _pack(expected)))
 
 
 def changes(entries: Mapping[Key, Any], limit: int) -> bytes | None:
@@ -187,14 +197,16 @@ def changes(entries: Mapping[Key, Any], limit: int) -> bytes | None:
 
     Raises ``TypeError``, and ``MessageTooLarge`` if it would have more than ``limit`` bytes.
     """
-    writes = [change(key, value) for key, value in entries.items()]
-    write = b"".join([_UPDATE, *writes] if len(writes) > 1 else writes)
-    if len(write) > limit:
-        raise MessageTooLarge(
-            f"this update has {len(write)} bytes, and only {limit} can be written atomically; "
-            "split it into several calls if other members may see it half done"
-        )
-    return write or None
+    writes = [_UPDATE] if len(entries) > 1 else []
+    size = sum(map(len, writes))
+    for key, value in entries.items():
+        writes.append(change(key, value))
+        if (size := size + len(writes[-1])) > limit:  # before the rest is encoded
+            raise MessageTooLarge(
+                f"this update has more than {limit} bytes, which is all that can be written atomically; "
+                "split it into several calls if other members may see it half done"
+            )
+    return b"".join(writes) or None
 
 
 def update_arguments(source: Any, keywords: dict[str, Any], timeout: object) -> dict[Key, Any]:
@@ -229,6 +241,27 @@ def _checked(key: Key) -> Key:
     if not isinstance(key, _KEYS):
         raise TypeError(f"a key must be text, bytes or an integer, not {type(key).__name__}")
     return key
+
+
+def _storable(key: Key) -> Key:
+    if isinstance(key, int) and not -(1 << 63) <= key < 1 << 64:
+        raise TypeError(f"an integer key must fit into 64 bits, and this one has {key.bit_length()}; use text")
+    return _checked(key)
+
+
+def absent(key: Key) -> KeyError:
+    """Return the error for a key that does not exist."""
+    return _LongKeyError(key) if isinstance(key, str | bytes) and len(key) > _QUOTED else KeyError(key)
+
+
+class _LongKeyError(KeyError):
+    """Has the whole key, but quotes only its start."""
+
+    def __str__(self) -> str:
+        return f"{self.args[0][:_QUOTED]!r}..."
+
+    def __repr__(self) -> str:
+        return f"KeyError({self})"
 
 
 def _pack(value: Any) -> bytes | None:

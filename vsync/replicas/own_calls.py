@@ -114,6 +114,10 @@ class Outbox:
         """Return those that somebody waits for."""
         return [*self._writes.copy(), *self._reads.copy()]
 
+    def submitted(self) -> list[Call]:
+        """Return the open writes for which no caller waits. Any thread may call it."""
+        return list(self._submitted.copy())
+
     @property
     def has_submitted_writes(self) -> bool:
         """True if a read would have to wait for one."""

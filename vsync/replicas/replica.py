@@ -19,6 +19,7 @@ from vsync.helpers.timeouts import countdown, seconds_to_wait
 from vsync.replicas.base import BaseReplica, result_of
 from vsync.replicas.driver.environment import Event, ProcessRuntime
 from vsync.replicas.driver.steps import Calls
+from vsync.replicas.exiting import finish_if_exiting
 from vsync.replicas.importing import SnapshotPath
 from vsync.replicas.link import Machine
 
@@ -26,13 +27,29 @@ Joins = Client | Embedded
 
 
 class _Write(Future[Any]):
-    """A write that was submitted."""
+    """A write that was submitted. ``failed`` is shared by those of a replica, and has the last that has failed."""
+
+    is_read = False  #: The program has asked for the outcome.
+
+    def __init__(self, failed: list[_Write]) -> None:
+        super().__init__()
+        self._failed = failed
+
+    def result(self, timeout: float | None = None) -> Any:
+        self.is_read = True
+        return super().result(timeout)
+
+    def exception(self, timeout: float | None = None) -> BaseException | None:
+        self.is_read = True
+        return super().exception(timeout)
 
     def cancel(self) -> bool:
         """It may be at other members already."""
         return False
 
     def settle(self, result: Any, error: Exception | None) -> None:
+        if error is not None:
+            self._failed[:] = [self]
         self.set_result(result) if error is None else self.set_exception(error)
 
 
@@ -84,7 +101,8 @@ class Replica(BaseReplica):
         node: A :class:`~vsync.Client` or an embedded :class:`~vsync.Node`.
         name: The name of the state.
         apply: Called as ``apply(data)`` to apply one write to the state. It must have the same effect at every
-            member. Its return value or exception is passed to the writer.
+            member. Its return value or exception is passed to the writer. Every start replays the writes since the
+            last checkpoint, and :func:`~vsync.is_replay` tells them from new ones.
         save: Called as ``save()`` to return the state as bytes, or as an iterable of bytes. An iterable is consumed
             before the next write is applied, so ``save`` may be a generator.
         load: Called as ``load(data)`` to replace the state with one that ``save`` produced. If it raises an
@@ -124,6 +142,7 @@ class Replica(BaseReplica):
             )
         super().__init__(name, Machine(apply, save, load), permissions, reconnect, version, snapshot)
         self._runtime = _ThreadRuntime()
+        self._failed: list[_Write] = []
         run(self._open(node, ThreadConnection, Group, self._runtime))
 
     def write(self, data: bytes, timeout: float | None = None, *, version: int = 0, shrinks: bool = False) -> Any:
@@ -160,11 +179,15 @@ class Replica(BaseReplica):
         The writes of one thread are applied in the order in which they were submitted. Unlike ``write``, this
         method may be called from the replica's callbacks.
 
+        A program that exits normally waits for its submitted writes: for up to 30 seconds, or 10 seconds without
+        progress. It logs an error if one has failed or is still unconfirmed. To get an exception, call ``close``.
+
         Returns:
             A future for the result or the exception of the write. It cannot be cancelled.
         """
-        future = _Write()
+        future = _Write(self._failed)
         self._calls.start(Calls.checked(data), future.settle, version, is_submitted=True, shrinks=shrinks)
+        finish_if_exiting(self._at_exit)
         return future
 
     def sync(self, timeout: float | None = None) -> None:
@@ -218,6 +241,13 @@ class Replica(BaseReplica):
         rest = countdown(timeout)
         if not self._calls.sync_directly(rest()):
             await super()._sync(rest())
+
+    def _at_exit(self, deadline: float) -> None:
+        if not self._runtime.is_own_thread():
+            run(self._driver.finish_submitted(deadline))
+            for write in self._failed.copy():
+                if not write.is_read and (error := write.exception()) is not None:
+                    self._calls.report_failure(error)
 
     def _check_caller(self) -> None:
         if self._runtime.is_own_thread():

@@ -142,7 +142,35 @@ class Driver:
         finally:
             member.resuming.discard(token)
 
+    async def await_state(self, is_loaded: Callable[[], bool]) -> None:
+        """Wait until the copy is loaded, unless the cluster is unavailable. Later calls raise any error."""
+        calls, member, reply = self.calls, self.calls.member, Reply()
+        call = calls.start(None, reply.settle, has_timeout=True)  # it fails if the state is lost or refused
+
+        def is_over() -> bool:
+            return is_loaded() or reply.settled or member.state in ("no quorum", "disconnected")
+
+        try:
+            before = None
+            while before != member.progress:
+                before = member.progress
+                if await self.wait_for_cluster(is_over, FINISH_S, calls.stepped):
+                    return
+        finally:
+            call.give_up()
+
     # -- closing
+
+    async def finish_submitted(self, deadline: float) -> None:
+        """Wait for the submitted writes while the member makes progress, until ``deadline``. Log what remains."""
+        calls, member, before = self.calls, self.calls.member, None
+        are_finished = partial(are_over, member.outbox.submitted())
+        while before != member.progress and (rest := deadline - self._runtime.now()) > 0:
+            before = member.progress
+            if await self._runtime.wait(are_finished, min(rest, FINISH_S), calls.stepped):
+                return
+        if not are_finished():
+            calls.report_unconfirmed(f"the program exits, and {member.waits_for()}")
 
     async def close(self, timeout: float | None) -> None:
         """Finish the submitted writes and a checkpoint, and leave. Then raise the error of those writes."""

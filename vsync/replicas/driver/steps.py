@@ -81,6 +81,7 @@ class Calls:
         self.cause: BaseException | None = None  #: what has ended it
         self.diverged = ""  #: the message of ``Diverged``, if that has ended it
         self.stepped = Signal()
+        self.before_step: Callable[[], object] | None = None  #: called once, where the program's functions run
         self._log = ReplicaLog(group.name, self.member, runtime.log)
         self._rejoin: Rejoin | None = None
         self._overdue = False  #: the log has said that the daemon stays away
@@ -154,6 +155,8 @@ class Calls:
             return False
         if self.succession.raised_not_connected:  # only the usual way notes that the replica is still in use
             return False
+        if self.before_step is not None:  # a read returns only after ``on_change`` has been told
+            return False
         try:
             self._reads_directly = True
             self.group._ask_states_and_wait("sync", reply, seconds)
@@ -207,6 +210,9 @@ class Calls:
             raise self._superseded_error()
         now, finished = self._now(), self._busy[0]
         self._busy = finished, now
+        if (chore := self.before_step) is not None:
+            chore()
+            self.before_step = None
         if succession.must_resume:
             succession.resume_callback()
         if event is not None:
@@ -332,6 +338,8 @@ class Calls:
             self._log.closed(self.member.outbox.has_unconfirmed_writes)
         else:
             self._log.ended(logging.INFO if self._is_intended(cause) else logging.ERROR, cause)
+            if self.member.outbox.has_submitted_writes:
+                self.report_unconfirmed(f"it has stopped before its close(): {cause}")
         self.error = self.error or error
         self.member.current, self.member.upload, self.member.is_uploading = False, None, False
         self.succession.end()
@@ -340,6 +348,16 @@ class Calls:
         if self._rejoin is not None:
             self._rejoin.close()
         self._users = None
+
+    def report_unconfirmed(self, why: str) -> None:
+        """Log the submitted writes that are still open, because nobody may ever look at their futures."""
+        self._log.failure(
+            f"has {len(self.member.outbox.submitted())} submitted writes that may be lost, because {why}"
+        )
+
+    def report_failure(self, error: BaseException) -> None:
+        """Log the failure of a submitted write."""
+        self._log.failure(f"has a submitted write that has failed: {type(error).__name__}: {error}")
 
     def _is_intended(self, cause: BaseException) -> bool:
         """True if the program has replaced it, has closed its client, has stopped its node, or has forked."""
@@ -419,6 +437,10 @@ class ReplicaLog:
             self._write(logging.WARNING, "is closed, but some of its writes were not confirmed")
         else:
             self._write(logging.INFO, "is closed")
+
+    def failure(self, text: str) -> None:
+        """Log an error."""
+        self._write(logging.ERROR, text)
 
     def supersedes(self) -> None:
         """Log that it takes the place of an earlier replica."""

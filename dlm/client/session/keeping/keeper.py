@@ -8,12 +8,10 @@ from __future__ import annotations
 
 import atexit
 import contextlib
-import os
 import sys
-import threading
 import weakref
 from collections.abc import Callable, Sequence
-from functools import cache, partial
+from functools import partial
 from typing import Any
 
 from dlm.client.session import refusals
@@ -32,7 +30,7 @@ from dlm.protocol.restart_limits import MAX_KEPT_PER_SESSION
 from vsync.flows.deadline import FOREVER, Deadline
 from vsync.flows.dialer import STOPPING
 from vsync.flows.flow import run
-from vsync.helpers.cpython import call_after_joining_threads
+from vsync.helpers.at_exit import call_at_exit_of_child
 from vsync.ipc.channel import ThreadChannel
 from vsync.ipc.reply import Reply
 
@@ -73,7 +71,7 @@ class Keeper(KeptLocks):
         self.listens = False
         if not self._workers:
             _keepers[id(self)] = self
-            _run_at_exit_of_child(os.getpid())
+            call_at_exit_of_child(_at_exit)
             self._workers.append(self._connection.background.worker("dlm-keeper", self._poll))
         self._workers[0]()
 
@@ -422,21 +420,6 @@ def _keeps_by_default(session: BaseSession) -> bool:
 
 
 _keepers: weakref.WeakValueDictionary[int, Keeper] = weakref.WeakValueDictionary()
-
-
-@cache
-def _run_at_exit_of_child(pid: int) -> None:
-    """A child of ``multiprocessing`` skips ``atexit``, so its last releases would never be sent."""
-    util = sys.modules.get("multiprocessing.util")
-    if util is not None and hasattr(util, "Finalize") and util.process.parent_process() is not None:
-        util.Finalize(None, _after_target, exitpriority=0)
-
-
-def _after_target() -> None:
-    """The target of the child has returned. Its threads may continue, and their locks must still be kept."""
-    others = [thread for thread in threading.enumerate() if thread is not threading.current_thread()]
-    if False not in [thread.daemon for thread in others] or not call_after_joining_threads(_at_exit):
-        _at_exit()
 
 
 @atexit.register

@@ -12,7 +12,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 import dlm
-from dlm.client.session.keeping import keeper, verdicts
+from dlm.client.session.keeping import verdicts
+from vsync.helpers import at_exit
 
 LONGEST_WAIT_S = 10  #: of virtual time
 MOST_POLLS = 100  #: of a worker that does not sleep in between
@@ -38,7 +39,7 @@ class Threads:
 
     def __init__(self, program):
         # The program begins like a new process. Otherwise earlier tests would decide which lines it reaches.
-        keeper._run_at_exit_of_child.cache_clear()
+        at_exit._register.cache_clear()
         verdicts.UNATTENDED.clear()
         self._process = program.process
         self._running = set()

@@ -19,7 +19,7 @@ from dlm.client.session.conversion import Conversion
 from dlm.client.session.core.kept import Kept
 from dlm.client.session.core.lock_record import Record
 from dlm.client.session.keeping.batches import Batches
-from dlm.client.session.keeping.keeper import Keeper, _run_at_exit_of_child
+from dlm.client.session.keeping.keeper import Keeper
 from dlm.client.session.keeping.keeps import Keeps
 from dlm.client.session.keeping.moves import Moves
 from dlm.client.session.session import Session
@@ -29,6 +29,7 @@ from tests.dlm.client.session.scenarios.calls import CALLS, CLASSES, COVERED, LE
 from tests.dlm.client.session.scenarios.hosts import Embedded
 from tests.dlm.client.session.scenarios.preemption import SHARED
 from tests.effort import FRESH_SEED, effort
+from vsync.helpers import at_exit
 
 GUARDED_S = 0.002  #: the second call may need the guard of the Lockspace, which the first one has
 FREE_S = 1.0
@@ -173,7 +174,7 @@ def test_a_story_reaches_the_code_that_it_is_for(story, function):
 
 
 def test_the_first_trial_of_a_process_reaches_the_same_places_as_the_next():
-    _run_at_exit_of_child.cache_clear()
+    at_exit._register.cache_clear()
     first = kept_events.places_of("remote: acquire", "nothing")
     assert kept_events.places_of("remote: acquire", "nothing") == first
 

@@ -15,6 +15,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from random import Random
@@ -147,7 +148,9 @@ class Program:
             verb, number = rng.choice(("get", "get", "set", "set", "cas", "delete")), next(self._numbers)
             age = rng.choice((0, 0, 1, 5)) if verb == "get" else 0  # old keys show what a fault has taken
             key = f"{now() // (KEYS_FOR_S * 10**6) - age}.{rng.randrange(3)}"
-            value, expected = self._number * 10**7 + number, shared.peek(key, ABSENT)
+            value, expected = self._number * 10**7 + number, ABSENT
+            with suppress(vsync.VsyncError):  # the copy may not be loaded yet
+                expected = shared.peek(key, ABSENT)
             calls: dict[str, tuple[Any, ...]] = {
                 "get": (shared.get, key, ABSENT), "set": (shared.set, key, value), "delete": (shared.delete, key),
                 "cas": (shared.compare_and_set, key, expected or vsync.MISSING, value),
