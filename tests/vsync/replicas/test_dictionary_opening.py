@@ -1,6 +1,7 @@
 """``peek`` never takes a copy that is not loaded for an empty one."""
 
 import asyncio
+import contextlib
 
 import pytest
 
@@ -32,7 +33,9 @@ def test_without_a_quorum_a_dictionary_opens_and_peek_raises(tmp_path, monkeypat
                 shared.peek("k")
 
     monkeypatch.setattr(flows, "FINISH_S", 1000)  # the lack of a quorum must end the wait
-    with Nodes(tmp_path).start(1) as node:
+    node = Nodes(tmp_path).start(1)
+    with contextlib.ExitStack() as stack:
+        stack.callback(node.stop, graceful=False)
         with vsync.ReplicatedDict(node, "d") as shared, pytest.raises(vsync.NotConnected):
             shared.peek("k")
         with pytest.raises(vsync.NotMember):
