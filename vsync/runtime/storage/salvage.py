@@ -13,7 +13,7 @@ import tempfile
 from collections.abc import Callable, Collection, Iterator
 from functools import partial
 from pathlib import Path
-from typing import Any, BinaryIO, NamedTuple
+from typing import Any, NamedTuple
 
 from vsync.errors import StateDirectoryError
 from vsync.helpers.files import exists
@@ -26,7 +26,7 @@ from vsync.store.blocks import key_of, place_of
 from vsync.store.saved import SavedStore
 
 _CHUNK = 1 << 16  # bytes. A sector that the disk cannot read costs so many
-_HEADER = b"SQLite format 3\0\x10\0\2\2\0\x40\x20\x20"  # pages of 4 KiB, a log, and the format's constants
+_PAGE, _PAGE_COUNT_AT = 4096, 28  # bytes of a page, and the place in the header that says how many there are
 _Row = tuple[Any, Any, Any]  # key, value and checksum. Corruption can give each any type
 
 
@@ -43,14 +43,27 @@ class Salvaged(NamedTuple):
 def salvage(path: Path) -> Salvaged:
     """Read a file that was set aside, or that of a stopped node. Its name must begin with that of its store.
 
-    Every block is read once. A file with a log or a corrupt header is first copied into the temporary directory.
+    It reads every block. A file that has a log or is corrupt is copied into the temporary directory.
     Raises ``StateDirectoryError`` if the file cannot be opened or is of a later release, but not for corruption.
     """
     if (store := path.name.partition(".")[0]) not in ("facts", "states"):
         raise StateDirectoryError(f"file {path} is not named like a store: begin its name with facts. or states.")
+    found = _salvage(path, store, mends=False)
+    if not found.saved.gaps:
+        return found
+    with contextlib.ExitStack() as failed:
+        failed.callback(found.close)
+        mended = _salvage(path, store, mends=True)
+        failed.pop_all()
+    worse, better = sorted((mended, found), key=lambda each: (len(each.saved.rows), not each.saved.gaps))
+    worse.close()
+    return better
+
+
+def _salvage(path: Path, store: str, mends: bool) -> Salvaged:
     gaps: list[str] = []
     try:
-        db = _open(path, gaps)
+        db = _open(path, gaps, mends)
     except (OSError, sqlite3.Error) as error:
         remedy = "check its permissions, and that the temporary directory (TMPDIR) has room for it"
         raise StateDirectoryError(f"file {path} cannot be read: {error}; {remedy}") from error
@@ -111,32 +124,32 @@ def _listed(text: str, names: Collection[str]) -> list[str]:
 # -- SQLite ----------------------------------------------------------------------------------------------------
 
 
-def _open(path: Path, gaps: list[str]) -> sqlite3.Connection:
+def _open(path: Path, gaps: list[str], mends: bool) -> sqlite3.Connection:
     """SQLite reads a log only if it may also merge and delete it, or create a third file. So it gets copies.
 
-    It refuses a whole file for one wrong bit in the header, so the copy has the header that all stores have.
+    It refuses a whole file for one wrong bit in the first page, which has the header and the schema. ``mends``
+    replaces that page by the one of an empty store, whose tables begin on the same pages.
     """
     has_log = exists(log := log_of(path)) and log.stat().st_size > 0
-    with path.open("rb") as file:  # SQLite does not say why it cannot open a file
-        if not has_log and _has_header(file):
+    with path.open("rb"):  # SQLite does not say why it cannot open a file
+        if not has_log and not mends:
             return _connect(f"{path.absolute().as_uri()}?immutable=1")
     with tempfile.TemporaryDirectory(prefix="vsync-") as directory:  # the open files outlast it
         copy = Path(directory, "copy")
         if _copy(path, copy) + (has_log and _copy(log, log_of(copy))):
             gaps.append("the disk cannot read parts of it")
-        with copy.open("r+b") as file:
-            if not _has_header(file):
-                os.pwrite(file.fileno(), _HEADER, 0)
+        if mends:
+            with copy.open("r+b") as file:
+                file.write(_first_page(Path(directory, "empty")))
         return _connect(copy.as_uri())
 
 
-def _has_header(file: BinaryIO) -> bool:
-    """Pages may have any size that is a power of two, and a file that has never had a log has the versions 1."""
-    with contextlib.suppress(OSError):
-        data = file.read(len(_HEADER))
-        is_sized = int.from_bytes(data[16:18]).bit_count() == 1
-        return is_sized and data[:16] == _HEADER[:16] and data[18:] in (_HEADER[18:], b"\1\1" + _HEADER[20:])
-    return False
+def _first_page(empty: Path) -> bytes:
+    """Without a number of pages, SQLite goes by the size of the file."""
+    with contextlib.closing(database.connect(empty)) as db:
+        database.add_checksums(db)
+    page = empty.read_bytes()[:_PAGE]
+    return page[:_PAGE_COUNT_AT] + bytes(4) + page[_PAGE_COUNT_AT + 4 :]
 
 
 def _connect(uri: str) -> sqlite3.Connection:

@@ -112,8 +112,8 @@ def test_a_flipped_bit_costs_one_row(facts):
 
 
 @pytest.mark.parametrize("has_log", [False, True])
-@pytest.mark.parametrize("offset", [0, 16, 19, 21])
-def test_a_corrupt_header_costs_no_row(facts, offset, has_log):
+@pytest.mark.parametrize("offset", [0, 16, 19, 21, 31, 47, 59, 100, 4090])
+def test_a_corrupt_header_or_schema_costs_no_row(facts, offset, has_log):
     path, rows = facts.with_name("facts.db.unusable"), FACTS
     with closing(StoreFile(facts.parent, "facts", "c", 1)) as file:
         if has_log:
