@@ -23,7 +23,7 @@ from vsync.replicas.admin import Follower, Import, ask
 from vsync.replicas.link import LONGEST_PAUSE_S, Answer
 from vsync.replicas.offers import STORE, Reach, seen_argument
 from vsync.services.states.catalog import Catalog
-from vsync.services.states.messages import RESERVED
+from vsync.services.states.messages import REPLACING, RESERVED
 from vsync.types.limits import STATES_PREFIX
 
 MEMBER_S = 30.0  #: how long a member may take to begin storing its copy
@@ -118,6 +118,7 @@ class StateImport(Import):
         super().__init__(follower, name, None)
         self._plan, before = plan, plan.found.disks.states.get(name)
         self._saved = (before and before.last_entry) or 0  # the file is written later, so it has at least this
+        self._checkpoint = b""  # the newest one, before ``install``
 
     def hold(self) -> None:
         """Claim the upload, which makes the nodes delay writes."""
@@ -138,10 +139,19 @@ class StateImport(Import):
         before = self._plan.found.disks.states.get(self._name)
         return (tuple(answer["generation"]) if answer["exists"] else None) != (before.place if before else None)
 
+    def _is_installed(self, answer: Answer) -> bool:
+        """True once a member or a node has begun the new generation. Raises if another command has been faster."""
+        if not self._has_changed(answer):
+            return False
+        checkpoint = _checkpoint_of(answer)
+        if not answer["exists"] or (checkpoint.startswith(REPLACING) and checkpoint != self._checkpoint):
+            raise RequestFailed("overtaken", f"another command has replaced or deleted {self._name!r} meanwhile")
+        return True
+
     def install(self, copy: StateCopy, label: str) -> None:
         """Begin a generation with this copy, and leave the group."""
         answer, access = self.follow(), self._plan.access(self._name)
-        seen = seen_argument(answer, self._plan.seen(self._name))
+        seen, self._checkpoint = seen_argument(answer, self._plan.seen(self._name)), _checkpoint_of(answer)
         if copy.contents is not None:
             owner, permissions = (None, None) if access is None else (access[:2], access[2])
             self.run(
@@ -155,7 +165,7 @@ class StateImport(Import):
 
     def _resume(self, seen: Answer) -> None:
         """Accepting the loss would do the same, but would not tell the members that their copies were seen."""
-        while not self._has_changed(self._follower.follow()):
+        while not self._is_installed(self._follower.follow()):
             try:
                 self._follower.ask("resume", **seen)
             except RequestFailed as error:
@@ -167,7 +177,7 @@ class StateImport(Import):
         if owned and not self.follow()["exists"]:  # else it would belong to the member's user at first
             self._repeat("claim", upload=RESERVED, **owned)
         deadline, uploads, was_uploading = time.monotonic() + MEMBER_S, 0, False
-        while not self._has_changed(answer := self._follower.follow()):
+        while not self._is_installed(answer := self._follower.follow()):
             uploads += answer["uploading"] and not was_uploading
             if was_uploading := answer["uploading"]:
                 deadline = time.monotonic() + MEMBER_S
@@ -182,3 +192,8 @@ class StateImport(Import):
             time.sleep(LONGEST_PAUSE_S / 5)
         if owned and tuple(answer.get("access", ())) != access:  # a member cannot change those of a stored state
             self._repeat("set_access", **owned)
+
+
+def _checkpoint_of(answer: Answer) -> bytes:
+    checkpoint: bytes = answer.get("checkpoint", {}).get("id", b"")
+    return checkpoint

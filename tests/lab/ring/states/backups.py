@@ -33,7 +33,7 @@ from vsync.backup.making import write_backup
 from vsync.cli import recovery_report
 from vsync.errors import VsyncError
 from vsync.runtime.storage.store_file import StoreFile
-from vsync.services.states.catalog import GLOBAL, Catalog
+from vsync.services.states.catalog import GLOBAL, STATE, Catalog
 from vsync.store.copies import EMPTY
 from vsync.testing.evs_views import Violation
 
@@ -112,7 +112,10 @@ class Backups:
         self._say(program, f"{path} has {saved} {file.own_copy} {store.gaps}")
         if file.own_copy:
             self.unconfirmed.add(path)
+        rows = program.node.copies[STATES].rows if STATES in program.node.copies else {}
         for name, known in () if file.own_copy else before.items():
+            if name not in saved and self.world.ledgers[name].permits and STATE + name.encode() not in rows:
+                continue  # an operator has accepted that no source has it
             if self.world.is_covered(name) and (name in saved or not store.gaps):
                 self.world.ledgers[name].saved(program, known, *saved.get(name, ("", [])))
                 self.world.met["backup judged"] += 1
