@@ -73,7 +73,7 @@ class Blocks:
         self._cache: OrderedDict[bytes, bytes] = OrderedDict()
         self._cached_bytes = 0
         #: These were ``wanted``, and stay until a program asks again. The cache could drop them each time before.
-        self._uncollected: dict[bytes, bytes] = {}
+        self._uncollected: dict[bytes, tuple[int, bytes]] = {}  # each with the time since which it was wanted
         self._readers: dict[bytes, list[Callable[[bytes | None], None]]] = {}
 
     # -- what the service needs
@@ -172,7 +172,7 @@ class Blocks:
     def get(self, key: bytes, done: Callable[[bytes | None], None]) -> None:
         """Call ``done`` with a block, now or later, or with ``None`` if this node does not have it."""
         if key in self._uncollected:
-            done(self._uncollected.pop(key))
+            done(self._uncollected.pop(key)[1])
             return
         for place in self.unwritten, self._writing, self._cache:
             if key in place:
@@ -185,6 +185,10 @@ class Blocks:
         else:
             self._readers[key] = [done]
             self._read(key)
+
+    def forget_uncollected(self, before: int) -> None:
+        """Free the blocks that were wanted before this time. Their programs have died, or will want them again."""
+        self._uncollected = {key: each for key, each in self._uncollected.items() if each[0] >= before}
 
     def is_being_read(self, key: bytes) -> bool:
         """True if ``get`` waits for the disk."""
@@ -224,8 +228,8 @@ class Blocks:
         return key in self._on_disk and key not in self._unneeded and not is_elsewhere
 
     def _remember(self, key: bytes, data: bytes) -> None:
-        if self.wanted.pop(key, None) is not None:
-            self._uncollected[key] = data
+        if (since := self.wanted.pop(key, None)) is not None:
+            self._uncollected[key] = since, data
         self._cached_bytes += len(data) - len(self._cache.pop(key, b""))
         self._cache[key] = data
         while self._cached_bytes > CACHE_BYTES and len(self._cache) > 1 and self._read is not None:

@@ -84,3 +84,15 @@ def test_a_block_that_was_fetched_for_a_program_stays_until_it_asks_again(monkey
     for key in [*fetched, *fetched]:
         blocks.get(key, got.append)
     assert got == [b"one", b"two", b"three", None, None, b"three"]
+
+
+def test_a_fetched_block_whose_program_has_died_is_freed(monkeypatch):
+    monkeypatch.setattr("vsync.store.blocks.CACHE_BYTES", 0)
+    keys, blocks, got = [key_of((8, 1, since), b"data") for since in range(3)], Blocks((), lambda key: None), []
+    for since, key in enumerate(keys):
+        blocks.wanted[key] = since
+        blocks.was_fetched(key, b"data", may_store=False)
+    blocks.forget_uncollected(before=1)
+    for key in keys:
+        blocks.get(key, got.append)
+    assert got == [None, b"data", b"data"]
