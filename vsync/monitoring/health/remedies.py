@@ -46,8 +46,7 @@ _BY_HAND = {
     "copy_incomplete": (
         "wait",
         "replace no other disk until {nodes} has fetched them; if no node has them, export all states, and import "
-        "again those that are damaged (vsync states import --replace), but delete one that cannot be exported; "
-        "if all states wait, see Failing disks in docs/state-directory.md",
+        "again those that are damaged (vsync states import --replace), but delete one that cannot be exported",
     ),
     "copy_not_written": ("repair_disk", "free space on that disk, or repair it (dmesg on {nodes})"),
     "copy_set_aside": (
@@ -121,7 +120,11 @@ _BY_HAND = {
     ),
     "states_lost": ("look", _SETTLE_STATE),
     "states_no_space": ("free_space", "free space on those disks, or delete states (vsync states ls)"),
-    "states_stalled": ("repair_disk", "repair those disks, or wait while they catch up (vsync check on {nodes})"),
+    "states_stalled": (
+        "repair_disk",
+        "repair those disks, or wait while they catch up (vsync check on {nodes}); if copy_incomplete persists on "
+        "every node, those disks are intact, so see Failing disks in docs/state-directory.md",
+    ),
     "version_too_old": (
         "upgrade",
         f"install {OLDEST_RELEASE} on the nodes that run a later release, then on {{nodes}}, one node at a time",
