@@ -22,7 +22,6 @@ from dlm.client.session.core.lock_record import Record
 from dlm.client.session.flows import LockDriver
 from dlm.client.session.keeping.keeper import Keeper
 from dlm.client.session.loss_log import LOCKS_LOG, SESSIONS_LOG, LossLog, is_enabled
-from dlm.client.session.owners.client_blocks import ClientBlocks
 from dlm.client.session.session import Session
 from dlm.client.session.time_options import Keep, checked_keep
 from dlm.errors import ConfigError, NotConnected
@@ -119,7 +118,7 @@ class Connection(LockDialer[Session]):
         self.server_start = ServerStart(NotConnected)
         #: For each open ``with client`` block, the locks that were requested in it, by number.
         self.block_records: dict[ClientBlock, dict[int, Record]] = {}
-        self._client_blocks: dict[str | None, ClientBlocks] = {}
+        self.client_blocks: dict[str | None, Any] = {}  #: see ``LockClient._client_blocks``
         self._watches: list[HandleWatch] = []
         self._unused: _Unused | None = None
 
@@ -128,10 +127,6 @@ class Connection(LockDialer[Session]):
         users = self._users() or Users()
         self._users = weakref.ref(users)
         return users
-
-    def client_blocks(self, space: str | None) -> ClientBlocks:
-        """Return the ``with`` blocks of its clients, or of those that ``space`` has returned for a lockspace."""
-        return self._client_blocks.setdefault(space, ClientBlocks(self.block_records, space))
 
     @property
     def watch(self) -> HandleWatch:

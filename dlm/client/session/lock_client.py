@@ -70,7 +70,12 @@ class LockClient(Generic[H]):
         return self
 
     def _client_blocks(self) -> ClientBlocks:
-        return self._connection.client_blocks(None if self._root else self._space)
+        """Return the ``with`` blocks of the connection's clients, or of those for this client's lockspace."""
+        connection, space = self._connection, None if self._root else self._space
+        blocks: ClientBlocks = connection.client_blocks.setdefault(
+            space, ClientBlocks(connection.block_records, space)
+        )
+        return blocks
 
     def _fitted(self, callback: Callable[..., object] | None, call: str) -> Callable[..., object] | None:
         """Return what to call for an optional callback of the program; see ``fitted``."""

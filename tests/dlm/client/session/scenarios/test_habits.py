@@ -68,7 +68,7 @@ def test_acquire_locked_release(host):
     assert not host.client().lock("x").acquire(blocking=False)
     lock.release()
     assert not lock.locked()
-    with pytest.raises(dlm.NotHeld, match="needs an acquire"):
+    with pytest.raises(dlm.NotHeld, match="needs a successful acquire"):
         lock.release()
 
 
