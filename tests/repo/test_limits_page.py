@@ -75,7 +75,7 @@ SIZES = {
     "Message": ["vsync.types.views:MAX_MESSAGE/1048576"],
     "`data`": ["vsync.services.groups.service:DATA_LIMIT", "vsync.services.groups.service:GROUP_DATA_LIMIT/1024"],
     "Unread events": ["vsync.client.inbox:MAX_UNREAD/1048576"],
-    "Unread views": ["vsync.client.client:MAX_UNREAD_VIEWS"],
+    "Unread views": ["vsync.client.cluster_views:MAX_UNREAD_VIEWS"],
     "Replicated write": ["vsync.replicas.driver.steps:MAX_WRITE"],
     "Nodes": ["vsync.cli.demo:MAX_NODES", "vsync.types.node_list:MAX_BYTES/1024"],
     "Links and votes": ["vsync.types.node_list:MAX_LINKS", "vsync.types.node_list:MAX_VOTES"],

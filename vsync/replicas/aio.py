@@ -101,7 +101,8 @@ class AsyncReplica(BaseReplica):
         if self._running is not None:
             raise VsyncError("a replica can be opened only once; create a new one")
         runtime = _LoopRuntime()
-        await self._open(self._client, LoopConnection, AsyncGroup, runtime)
+        shared = self._client._connection if isinstance(self._client, AsyncClient) else None
+        await self._open(self._client, shared, LoopConnection, AsyncGroup, runtime)
         runtime.tasks[0].add_done_callback(partial(_stop_if_never_started, self._driver))
         return self
 

@@ -85,10 +85,11 @@ class BaseReplica:
         return self._running
 
     async def _open(
-        self, node: Any, new_connection: Callable[[Any, None], Connection], kind: type[Membership], runtime: Runtime
-    ) -> None:
-        """Join the group and start. Unless ``node`` is a client, the replica has a connection of its own."""
-        options, shared = self._options(), getattr(node, "_connection", None)
+        self, node: Any, shared: Connection | None, new_connection: Callable[[Any, None], Connection],
+        kind: type[Membership], runtime: Runtime,
+    ) -> None:  # fmt: skip
+        """Join the group and start. Without ``shared``, the connection of a client, the replica has its own."""
+        options = self._options()
         connection = shared or (node if isinstance(node, Connection) else new_connection(node, None))
         join = connection.join_patiently if options.reconnect else connection.join
         try:

@@ -143,7 +143,8 @@ class Replica(BaseReplica):
         super().__init__(name, Machine(apply, save, load), permissions, reconnect, version, snapshot)
         self._runtime = _ThreadRuntime()
         self._failed: list[_Write] = []
-        run(self._open(node, ThreadConnection, Group, self._runtime))
+        shared = node._connection if isinstance(node, Client) else None
+        run(self._open(node, shared, ThreadConnection, Group, self._runtime))
 
     def write(self, data: bytes, timeout: float | None = None, *, version: int = 0, shrinks: bool = False) -> Any:
         """Apply a write at all members, and wait until a quorum of the nodes has it on disk.
