@@ -74,6 +74,8 @@ class AsyncHandle(AnyHandle, ForTasks):
         """
         self._session.check_process()
         self._session.driver.usable()
+        if self._release_inner is not None and self._release_inner(invalidate):
+            return self._released_by(None, ())
         lost, unlocks = self._release_work(wait, invalidate)
         if self._session.channel.remote:
             self._push_out()

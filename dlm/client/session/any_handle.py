@@ -47,6 +47,8 @@ class AnyHandle(ABC):
     _session: Session
     #: Set on the shared handle of a reentrant lock: returns the use that ``with lock.acquire():`` stands for.
     _last_acquire: Callable[[], Use | None] = NoneType
+    #: Set for a reentrant lock. It gets ``invalidate``, and returns ``True`` if outer uses still need the lock.
+    _release_inner: Callable[[bool], bool] | None = None
 
     @property
     @abstractmethod

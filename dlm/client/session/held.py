@@ -63,6 +63,8 @@ class BlockingHandle(AnyHandle, Block[Any]):
             ~dlm.NotConnected: ``wait`` is true, and it is unknown whether the value block was written.
             ~dlm.ForkedProcess: The handle belongs to the parent process.
         """
+        if self._release_inner is not None and self._release_inner(invalidate):
+            return
         try:
             lost, unlocks = self._release_work(wait, invalidate)
         except BaseException:
