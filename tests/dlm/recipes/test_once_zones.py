@@ -7,6 +7,7 @@ import time
 import zoneinfo
 from contextlib import closing
 from datetime import UTC, datetime, timedelta
+from importlib.resources import files
 from zoneinfo import ZoneInfo
 
 import pytest
@@ -173,8 +174,17 @@ def test_an_unknown_zone_in_the_record_is_an_error_until_it_is_reset(offer, lock
     assert offer(at("UTC", "06-12 12:00"))
 
 
-def test_a_host_whose_zone_has_no_name_cannot_choose_one_but_follows_a_record(offer, host_in):
-    host_in("XST-1XDT,M3.5.0,M10.5.0/3")
+@pytest.mark.parametrize("setting", ["CET-1CEST,M3.5.0,M10.5.0/3", ":{file}"])
+def test_a_host_whose_zone_has_no_name_runs_a_job_on_every_local_day(offer, host_in, tmp_path, setting):
+    (file := tmp_path / "localtime").write_bytes(files("tzdata").joinpath(f"zoneinfo/{BERLIN}").read_bytes())
+    host_in(setting.format(file=file))
+    assert offer(at(BERLIN, "03-28 01:30")) == "2027-03-28T00:00+01:00"
+    assert offer(at(BERLIN, "03-29 01:30")) == "2027-03-29T00:00+02:00"
+    assert not offer(at(BERLIN, "03-29 23:30"))
+
+
+def test_a_host_with_rules_of_no_known_zone_cannot_choose_one_but_follows_a_record(offer, host_in):
+    host_in("XST-1:07")
     with pytest.raises(dlm.InvalidRequest, match="tz=") as refusal:
         offer(at(BERLIN, "06-10 01:00"))
     assert refusal.value.code == "time_zone"
@@ -186,8 +196,7 @@ def test_a_name_that_contradicts_the_local_time_is_not_recorded(offer, host_in, 
     """A container gets that if the host's ``/etc/localtime`` is mounted over the target of its own link."""
     host_in(BERLIN)
     monkeypatch.setattr(tzlocal, "reload_localzone", lambda: ZoneInfo("Etc/UTC"))
-    with pytest.raises(dlm.InvalidRequest, match="tz="):
-        offer(at(BERLIN, "06-10 01:00"))
+    assert offer(at(BERLIN, "06-10 01:00")) == "2027-06-10T00:00+02:00"
 
 
 def test_a_host_in_utc_needs_no_database(offer, monkeypatch):
