@@ -255,5 +255,5 @@ def test_a_command_gets_its_period_in_the_zone(dlm_cluster, host_in):
     assert run("utc", "--once-per", "1d", "--tz", "UTC") == (0, "T00:00:00Z")
     for wrong in (["--tz", TOKYO], ["--once-per", "1h", "--tz", TOKYO], ["--once-per", "1d", "--tz", "Mars"]):
         assert run("wrong", *wrong) == (2, "")
-    host_in("XST-1")
+    host_in("XST-1:07")
     assert run("nameless", "--once-per", "1d") == (125, "")
