@@ -10,6 +10,7 @@ from typing import Any
 
 from vsync.client.events import ClusterView
 from vsync.errors import ForkedProcess, NotConnected, RequestFailed, VsyncError
+from vsync.flows.server_exit import reader_timeout
 from vsync.helpers.forked import close_in_child
 from vsync.ipc.channel import Channel
 from vsync.ipc.reply import longest_block_s
@@ -60,7 +61,7 @@ class ClusterViews:
             while True:
                 self._check_fork()
                 try:
-                    item = queue.get(timeout=longest_block_s())
+                    item = queue.get(timeout=reader_timeout(longest_block_s()) if queue.empty() else 0)
                 except Empty:
                     continue
                 if isinstance(item, VsyncError):

@@ -120,7 +120,7 @@ class Group(Membership):
         for message in self._batch:
             return message
         try:
-            while not isinstance(event := self._take(None), Message | View):
+            while not isinstance(event := self._read(None), Message | View):
                 pass
         except Ended:
             raise StopIteration from None

@@ -11,6 +11,7 @@ from typing import Any
 
 from vsync.client.events import Message, Process, StateEvent, View
 from vsync.errors import NotConnected, NotMember, RequestFailed, VsyncError
+from vsync.flows.server_exit import reader_timeout
 from vsync.helpers.timeouts import seconds_to_wait
 from vsync.ipc.reply import Signal, wait_until
 
@@ -130,11 +131,16 @@ class Inbox:
         self._batch = event
         return next(event, None)
 
+    def _read(self, timeout: float | None) -> View | Message | StateEvent | None:
+        """As ``_take``, for a call of the program, which must not keep its server from exiting."""
+        event = self._take(0)
+        return self._take(reader_timeout(timeout)) if event is None else event
+
     def _receive(self, timeout: float | None) -> View | Message:
         """Wait for an event that is meant for programs."""
         seconds = seconds_to_wait(timeout)
         limit = None if seconds is None else time.monotonic() + seconds
-        while not isinstance(event := self._take(seconds), Message | View):
+        while not isinstance(event := self._read(seconds), Message | View):
             seconds = None if limit is None else max(limit - time.monotonic(), 0)
             if seconds == 0 and self._events.empty():
                 raise self._timed_out(timeout)

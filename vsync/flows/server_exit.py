@@ -12,6 +12,7 @@ from vsync.helpers.cpython import plain_signal
 
 _R = TypeVar("_R")
 _POLL_S = 0.2
+_EXITS_DURING_START = "this call no longer waits, because the server was told to exit during its start"
 
 
 def server_is_exiting() -> bool:
@@ -36,6 +37,18 @@ def _server() -> object:
 def has_server() -> bool:
     """True if uvicorn handles this process's signals."""
     return hasattr(_server(), "should_exit")
+
+
+def reader_timeout(seconds: float | None) -> float | None:
+    """Return how long a reader of events may wait at a time. Raises ``NotConnected`` if it holds up an exit.
+
+    After the start, it continues like a call that waits for a holder; see ``ServerStart``.
+    """
+    if seconds == 0 or not server_is_starting():
+        return seconds
+    if server_is_exiting():
+        raise NotConnected(_EXITS_DURING_START)
+    return _POLL_S if seconds is None else min(seconds, _POLL_S)
 
 
 async def wait_unless_exiting(
@@ -91,9 +104,7 @@ class ServerStart:
         finally:
             self._calls.pop(cancellation, None)
         if result is None:
-            raise self._not_connected(
-                "this call no longer waits, because the server was told to exit during its start"
-            )
+            raise self._not_connected(_EXITS_DURING_START)
         return result[0]
 
     def _poll(self) -> float | None:

@@ -62,3 +62,26 @@ def test_the_wait_for_a_quorum_ends(server):
 
     with MemoryCluster() as cluster, vsync.Client() as client, vsync.ReplicatedDict(client, "shop") as in_thread:
         asyncio.run(main())
+
+
+def test_reading_events_does_not_hold_up_the_start(server):
+    async def main():
+        async with vsync.AsyncClient() as client, await client.join("other") as group:
+            await group.receive()
+            server.handle_exit()
+            with pytest.raises(vsync.NotConnected, match="told to exit"):
+                await group.receive(5)
+            server.started = True
+            with pytest.raises(TimeoutError):  # a graceful shutdown lets readers continue
+                await group.receive(0.05)
+            server.started = server.should_exit = False
+
+    with MemoryCluster(), vsync.Client() as client, client.join("shop") as group:
+        asyncio.run(main())
+        group.receive()
+        next(views := client.views())
+        server.handle_exit()
+        for read in (lambda: group.receive(5), lambda: next(group), lambda: next(views)):
+            with pytest.raises(vsync.NotConnected, match="told to exit"):
+                read()
+        server.should_exit = False
