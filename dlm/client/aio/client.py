@@ -340,6 +340,8 @@ class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll], ForTasks):
         """
         if not self._root:
             return await self._close()
+        if self._share is not None and self._share.give_up():
+            return None
         self._connection.close_dictionaries()
         await self._connections.close()
 
@@ -348,9 +350,14 @@ class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll], ForTasks):
 
         This method also reopens a closed client. It raises the same exceptions as :meth:`dlm.Client.open`.
         """
+        self._reopen()
+        return await self._open()
+
+    def _reopen(self) -> None:
         if self._root:
             self._connections.reopen()
-        return await self._open()
+            if self._share is not None:
+                self._share.take()
 
     def __setstate__(self, state: dict[str, Any]) -> None:
         pickling.restore(self, state, AsyncClient)
@@ -368,8 +375,7 @@ class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll], ForTasks):
 
     async def _open_for_block(self) -> None:
         """An outage neither delays nor prevents the start of a service."""
-        if self._root:
-            self._connections.reopen()
+        self._reopen()
         connection = self._connection
         if connection.patience is not None:
             await self._open()
