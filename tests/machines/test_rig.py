@@ -32,7 +32,9 @@ def test_a_lock_passes_on_after_a_power_loss_and_a_copy_of_the_disk_boots():
         rig.together([a, b, copy])
         assert not two_holders(rig.programs)
         assert not second.losses()
-        a.kill_daemon()
+        a.kill_daemon()  # that only suspends a lock which is old enough to have a ticket
+        until(b.hold("job").valid)
+        a.must("vsync start --dir DIR")
         until(second.losses)
 
 
