@@ -12,11 +12,10 @@ from collections.abc import Callable
 from typing import Any
 
 from dlm.client.session.lock_client import LockClient
-from dlm.client.session.share import Share
 from vsync.ipc.socket_channel import url_of
 
 #: The attributes of ``Client`` and ``AsyncClient`` that belong to the connection. All others are pickled.
-_OF_CONNECTION = ("_connection", "_connections", "_users", "_session", "_share")
+_OF_CONNECTION = ("_connection", "_connections", "_users", "_session")
 
 _first_copies: dict[tuple[object, ...], LockClient[Any]] = {}  #: each lends its connection to the later ones
 
@@ -45,8 +44,6 @@ def restore(client: LockClient[Any], state: dict[str, Any], kind: Callable[..., 
     if (arguments := state.pop("_arguments", None)) is not None:  # a subclass may have its own ``__getstate__``
         vars(client).update(vars(_first_copy(kind, arguments)))
     vars(client).update(state)
-    if arguments is not None and client._share is not None:
-        client._share = client._share.another() if client._root else None
 
 
 def _first_copy(kind: Callable[..., LockClient[Any]], arguments: dict[str, Any]) -> LockClient[Any]:
@@ -54,7 +51,6 @@ def _first_copy(kind: Callable[..., LockClient[Any]], arguments: dict[str, Any])
     if not new._connection.reconnect:  # it has only one session, whose end would affect all later tasks
         return new
     key = kind, os.getpid(), url_of(arguments["url"]), repr(arguments)  # ``keep=True`` equals ``keep=1``
-    new._share = Share([])
     first = _first_copies.setdefault(key, new)
     if first._connection.closed:
         first = _first_copies[key] = new

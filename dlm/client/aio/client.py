@@ -340,8 +340,6 @@ class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll], ForTasks):
         """
         if not self._root:
             return await self._close()
-        if self._share is not None and self._share.give_up():
-            return None
         self._connection.close_dictionaries()
         await self._connections.close()
 
@@ -350,14 +348,9 @@ class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll], ForTasks):
 
         This method also reopens a closed client. It raises the same exceptions as :meth:`dlm.Client.open`.
         """
-        self._reopen()
-        return await self._open()
-
-    def _reopen(self) -> None:
         if self._root:
             self._connections.reopen()
-            if self._share is not None:
-                self._share.take()
+        return await self._open()
 
     def __setstate__(self, state: dict[str, Any]) -> None:
         pickling.restore(self, state, AsyncClient)
@@ -375,7 +368,8 @@ class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll], ForTasks):
 
     async def _open_for_block(self) -> None:
         """An outage neither delays nor prevents the start of a service."""
-        self._reopen()
+        if self._root:
+            self._connections.reopen()
         connection = self._connection
         if connection.patience is not None:
             await self._open()

@@ -15,7 +15,6 @@ from dlm.client.session.handle import H
 from dlm.client.session.owners.client_blocks import ClientBlocks
 from dlm.client.session.requests import LockRequest, WhenNoQuorum, acquire_plain, take_cached
 from dlm.client.session.session import Session
-from dlm.client.session.share import Share
 from dlm.client.session.time_options import Keep, checked_keep, checked_max_hold
 from dlm.client.session.transaction import Transaction
 from dlm.errors import (
@@ -52,7 +51,6 @@ class LockClient(Generic[H]):
     _handle_class: type[H]
     _awaits_callbacks = True
     _root = True  #: closing it ends the connection; that is not so for a client that ``space`` returned
-    _share: Share | None = None  #: only for an unpickled copy
 
     def __init__(self, connection: Connection, space: str, create: bool) -> None:
         self._connection = connection
@@ -529,8 +527,6 @@ class LockClient(Generic[H]):
 
         Closing a client twice is not an error. In a forked child, this method closes only the child's own session.
         """
-        if self._root and self._share is not None and self._share.give_up():
-            return
         if self._root:
             try:
                 await self._connection.close()

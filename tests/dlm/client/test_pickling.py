@@ -205,28 +205,3 @@ def test_a_bound_method_arrives_as_the_same_method(kind):
         for name, function in inspect.getmembers(type(each), inspect.isfunction):
             if not name.startswith("_") and inspect.ismethod(method := getattr(each, name)):
                 assert travelled(method).__func__ is method.__func__, function
-
-
-def test_closing_a_copy_does_not_free_the_locks_of_the_others(client):
-    one, two = travelled(client), travelled(client)
-    held = two.acquire("x")
-    one.close()
-    one.close()
-    assert held.valid
-    held.release()
-    two.close()
-    assert two.closed
-
-
-def test_closing_an_async_copy_does_not_free_the_locks_of_the_others(dlm_cluster):
-    async def main():
-        one, two = travelled(dlm.AsyncClient()), travelled(dlm.AsyncClient())
-        for closes, stays in ((one, two), (two, one)):
-            await stays.open()
-            async with stays.lock("x") as held:
-                await closes.close()
-                assert held.valid
-        await one.close()
-        assert one.closed
-
-    asyncio.run(main())
