@@ -45,9 +45,8 @@ def deaf(cluster):
     """The handle of jobs/x at node c. The event loop of its client stands still, so it confirms nothing."""
     with asyncio.Runner() as runner:
         locks = cluster.async_client("c", space="jobs")
-        runner.run(locks.__aenter__())
         yield runner.run(locks.acquire("x"))
-        runner.run(locks.__aexit__(None, None, None))
+        runner.run(locks.close())
 
 
 def waits(job):

@@ -106,12 +106,15 @@ class _Raising(logging.Handler):
 @contextmanager
 def no_logged_errors() -> Iterator[None]:
     """CALL. The client library only logs an exception in a clean-up or a callback; here it raises ``Violation``."""
-    log, handler = logging.getLogger("dlm"), _Raising(logging.ERROR)
-    log.addHandler(handler)
+    logs, handler = [logging.getLogger(name) for name in ("dlm", "vsync")], _Raising(logging.ERROR)
+    handler.addFilter(lambda record: not record.name.startswith("vsync."))  # those are the nodes'
+    for log in logs:
+        log.addHandler(handler)
     try:
         yield
     finally:
-        log.removeHandler(handler)
+        for log in logs:
+            log.removeHandler(handler)
 
 
 @contextmanager

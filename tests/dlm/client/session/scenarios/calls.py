@@ -26,7 +26,8 @@ LEFT_OUT = {
     "it locks by acquire, and its handle stays within the call": """
         Client.once_per Client.reset_once""",
     "it changes no lock": """
-        Client.fileno Client.on_report Client.on_state Client.open HeldAll.count HeldAll.index Lockspace.fileno""",
+        Client.dictionary Client.fileno Client.on_report Client.on_state Client.open HeldAll.count HeldAll.index
+        Lockspace.fileno""",
 }
 
 _numbers = itertools.count()
