@@ -46,11 +46,6 @@ LOSSES = Options(
 )
 #: A busy ring. In an idle one, accepted duplicates of the token would multiply without end before they do harm.
 DUPLICATES = Options(nodes=3, timing=scaled(0.2), send_interval=3_000, links=LinkOptions(duplicate=0.02))
-#: Two nodes that lose sight of each other and die while they write, all the time.
-LONERS = Options(
-    nodes=2, timing=scaled(0.1), chaos=1_000_000, send_interval=100_000, crash=2, partition=1,
-    fault_interval=25_000, fast_restart=1.0,
-)  # fmt: skip
 #: Many rings that break while they are made, and crashes meanwhile.
 ATTEMPTS = Options(
     nodes=3, timing=scaled(0.2), crash=2, partition=2, nested=8, fault_interval=40_000, fast_restart=1.0,
@@ -123,7 +118,7 @@ MUTANTS = (
         is_scripted=True),
     RingMutant("the record is written after the token has left", "",
         (Engine.take_outputs, "return out", "return sorted(out, key=lambda x: type(x).__name__ == 'Persist')"),
-        stress=LONERS),
+        is_scripted=True),
     RingMutant("recovered packets are not put into the old window", "",
         (recovery.absorb, FIRST, "return")),
     RingMutant("the transitional view is made of names only", "",

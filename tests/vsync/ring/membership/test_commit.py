@@ -11,6 +11,7 @@ from tests.mutation import fails_with, named
 from tests.vsync.ring.harness import Story
 from vsync.ring import Deliver, State
 from vsync.ring.outputs import Output
+from vsync.ring.state_record import StateRecord
 from vsync.wire.frames import FrameType
 
 
@@ -65,3 +66,28 @@ def test_both_survivors_deliver_the_same(state: State) -> None:
 def test_they_would_not_if_the_window_stayed_open(state: State) -> None:
     story = Late(state)
     assert story.orders[1] == story.orders[2]
+
+
+class Crashable(Story):
+    """Notes for each commit token whether a crash at that moment would let its sender forget the ring's number."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.were_stored: list[bool] = []
+        self.do("start 1 2 3")
+        self.do("run 2000")
+
+    def _transmit(self, source: int, target: int, frame: bytes) -> None:
+        if frame[3] == FrameType.COMMIT:
+            record = StateRecord.decode(self.disk[source]) if source in self.disk else None
+            self.were_stored.append(record is not None and record.ring_seq >= self.engines[source].ring_seq)
+        super()._transmit(source, target, frame)
+
+
+def test_the_number_of_a_ring_is_on_the_disk_before_the_commit_token_leaves() -> None:
+    assert set(Crashable().were_stored) == {True}
+
+
+@fails_with(named(MUTANTS, "the record is written after the token has left"))
+def test_it_would_not_be_if_the_outputs_had_another_order() -> None:
+    assert set(Crashable().were_stored) == {True}
