@@ -127,7 +127,9 @@ class Loss:
         incidents, program = self._incidents, self._program
         has_run_out = self._belief.is_kept() and program.clock() >= self._belief.kept_until
         hindered = max(incidents.hindered(program), incidents.unserved[program])
-        had_no_time = self._is_recent(hindered, program.time_to_resume()) and not incidents.is_short_stall
+        # A stall is short in relation to the cluster's keep time, which a shorter hold limit replaces (H4).
+        is_short_stall = incidents.is_short_stall and not 0 < self._belief.limit < program.world.longest_keep
+        had_no_time = self._is_recent(hindered, program.time_to_resume()) and not is_short_stall
         return has_run_out and had_no_time and not incidents.is_short_stop
 
 
