@@ -22,7 +22,7 @@ from vsync.client.events import Process
 from vsync.errors import Diverged, OutdatedMember
 from vsync.helpers.text import one_line
 from vsync.replicas.link import Asker, Link, describe
-from vsync.replicas.replay import replay
+from vsync.replicas.replay import OldBatches, replay
 
 SILENT_S = 2.0  #: until a member that does not report is overruled
 REPORT = "raised"  #: begins the message to the other members
@@ -49,7 +49,7 @@ class Applier:
     def __init__(self, link: Link, version: int, on_own: Callable[[int, int, list[Any]], None]):
         self.own_version = version
         self.writes = 0  #: how many have been passed to ``apply``
-        self.replayed = 0  #: The entries up to this one are old: see ``is_replay``.
+        self.old = OldBatches()
         self._link, self._apply, self._on_own = link, link.machine.apply, on_own
         self.is_dictionary = link.machine.entries is not None
         self._asker = Asker(link)
@@ -113,7 +113,7 @@ class Applier:
             self._reports = {later: reports for later, reports in self._reports.items() if later > index}
 
     def _execute(self, entry: Entry) -> None:
-        index, writer, _, version, writes = entry
+        index, writer, serial, version, writes = entry
         if not writer:
             self.index = index
             return
@@ -121,7 +121,7 @@ class Applier:
             self.require(version)
             self.version = version
         results: list[Any] = []
-        raised, apply = [], partial(replay, self._apply) if index <= self.replayed else self._apply
+        raised, apply = [], partial(replay, self._apply) if self.old.add(index, writer, serial) else self._apply
         for write in writes:
             self.writes += 1
             try:

@@ -40,3 +40,25 @@ def test_the_start_of_an_async_replica_does_too(nodes, name):
         writer.write(b"2", WAIT)
         asyncio.run(main())
     assert seen == EXPECTED
+
+
+def test_a_replica_that_a_replayed_write_opens_has_new_writes(nodes, name):
+    """A task inherits the context of the ``apply`` that has created it."""
+
+    async def open_another():
+        async with stateless(nodes[2], f"{name}2", vsync.AsyncReplica, recorder(seen)) as another:
+            await another.write(b"new", WAIT)
+
+    async def main():
+        def apply(_):
+            tasks.append(asyncio.create_task(open_another()))
+
+        async with stateless(nodes[2], name, vsync.AsyncReplica, apply) as started:
+            await started.sync(WAIT)
+            await tasks[0]
+
+    seen, tasks = [], []
+    with stateless(nodes[1], name) as writer:
+        writer.write(b"1", WAIT)
+    asyncio.run(main())
+    assert seen == [(b"new", False)]

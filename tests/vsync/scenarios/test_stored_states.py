@@ -10,11 +10,13 @@ from tests.lab.ring.simulator.machine import FULL, HUNG
 from tests.lab.ring.simulator.options import LinkOptions, Options
 from tests.lab.ring.states.episodes import Episodes
 from tests.lab.ring.states.mutants import MUTANTS
-from tests.lab.ring.states.plan import Plan
+from tests.lab.ring.states.plan import REPLICA, Plan
 from tests.lab.ring.states.world import World
 from tests.mutation import fails_with, named, reverted
 from vsync.core.core import Core
 from vsync.replicas import origin
+from vsync.replicas.driver.flows import Driver
+from vsync.replicas.entries import Entries
 from vsync.runtime.storage.reserve import Reserve
 from vsync.services.states import limits, service
 from vsync.services.states.catalog import LIMITS, Catalog
@@ -33,11 +35,11 @@ def begin():
     """Return a function that starts three nodes, and returns their operator and their hosts."""
     with ExitStack() as stack:
 
-        def begin(budgets=BLOCKS, quorum=None, diskless=(), is_former=False, votes=()):
+        def begin(budgets=BLOCKS, quorum=None, diskless=(), is_former=False, votes=(), **plan):
             links, quorum = LinkOptions(100, 200), quorum or QuorumConfig()
             options = Options(1, 3, timing=TIMING, links=links, quorum=quorum, votes=votes)
             stack.enter_context(shrunk(budgets))
-            operator = Episodes(stack.enter_context(closing(World(Plan(options, diskless=diskless)))))
+            operator = Episodes(stack.enter_context(closing(World(Plan(options, diskless=diskless, **plan)))))
             for node in diskless:
                 operator.cluster[node].has_state_dir = False
             operator.cluster[3].former = is_former
@@ -122,6 +124,31 @@ def test_after_most_disks_are_lost_calls_raise_until_resume(begin):
     operator.guarantee.copy_lost()
     operator.start([a, b, c])
     assert [outcome(operator, a, verb) for verb in ("read", "resume", "write")] == ["StateLost", "ok", "ok"]
+
+
+@fails_with(named(MUTANTS, "states: the log is new after a resume"))
+def test_the_log_of_a_resumed_state_is_a_replay_for_a_member_that_has_applied_it(begin):
+    operator, a, b, _ = begin(kinds=(REPLICA,))
+    member = operator.world.program_at(a, is_new=True)
+    assert result(operator.world, member, "write") == "ok"
+    for host in operator.hosts:
+        host.crash()
+    for host in (a, b):
+        host.lose_copies()
+    operator.guarantee.copy_lost()
+    operator.start(operator.hosts)
+    outcomes = [result(operator.world, member, verb) for verb in ("read", "resume", "write")]
+    assert outcomes == ["StateLost", "ok", "ok"]
+
+
+@fails_with(
+    reverted(Driver.await_state, "while before != member.progress:", "while False:"),
+    reverted(Entries.stage, "self.staged = Entries()", "pass"),
+)
+def test_a_dictionary_opens_with_its_checkpoint_and_its_log(begin):
+    operator, a, b, _ = begin(traits=("peeks",))
+    assert [outcome(operator, a, "write"), outcome(operator, b, "read")] == ["ok", "ok"]
+    assert operator.world.met["opening judged"] >= 2
 
 
 def lose_all_copies(operator):

@@ -20,6 +20,7 @@ from vsync.replicas.driver.environment import Runtime
 from vsync.replicas.driver.steps import Calls, Options
 from vsync.replicas.driver.succession import WAIT_S
 from vsync.replicas.own_calls import are_over
+from vsync.replicas.replay import forget_inherited_replay
 
 
 class Driver:
@@ -37,6 +38,7 @@ class Driver:
     async def run(self) -> None:
         """Pass the events to the member until it stops. Only this flow calls the program's functions."""
         calls, runtime = self.calls, self._runtime
+        forget_inherited_replay()
         try:
             while not calls.succession.may_step():
                 await runtime.wait(calls.succession.may_step, WAIT_S, Signal())

@@ -31,6 +31,7 @@ class Ledger:
     def __init__(self, name: str) -> None:
         self.name = name
         self.sequences: dict[str, list[int]] = {}  #: by generation: the longest copy, without outcomes
+        self.begun: set[int] = set()  #: the writes that programs have asked for
         self.permits = 1  #: how many further generations may begin
         self.has_deletions = False  #: One has been asked for.
         self.has_replacements = False  #: An operator has asked for a file's copy, even without a loss.

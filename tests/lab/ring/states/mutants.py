@@ -11,6 +11,7 @@ from vsync.recovery import ranking
 from vsync.replicas.applier import Applier
 from vsync.replicas.member import Feed
 from vsync.replicas.own_calls import Outbox
+from vsync.replicas.replay import OldBatches
 from vsync.runtime.storage import reserve
 from vsync.runtime.storage.store_file import StoreFile
 from vsync.services import snapshots
@@ -102,4 +103,8 @@ MUTANTS = (
         (Extent.includes, FIRST, "return other.last <= self.last"), needs=episodes("rescue")),
     Mutant("states: unconfirmed entries beat the copy of a member", "STATE-CHOICE",
         (Feed._take, "if entry[1]:", "if self.batches.clear():"), is_scripted=True),
+    Mutant("states: the log is new at a start", "STATE-REPLAY",
+        (OldBatches.on_load, "if self._generation is None:", "if False:")),
+    Mutant("states: the log is new after a resume", "STATE-REPLAY",
+        (OldBatches.add, " or serial <= known", ""), is_scripted=True),
 )  # fmt: skip

@@ -85,6 +85,7 @@ def draw(seed: int) -> Plan:
     traits = tuple(name for name, share in TRAITS.items() if rng.random() < share)
     tiny = {name: rng.choice(values) for name, (share, values) in TINY.items() if rng.random() < share}
     traits += ("shrinks",) * (rng.random() < 0.4)  # programs declare some writes as removals, although none is one
+    traits += ("peeks",) * (rng.random() < 0.3)  # opening a dictionary waits for its entries
     disks = Random(f"states/plan/disks/{seed}")
     episodes = *faults.episodes, *(name for name, share in DISK_EPISODES.items() if disks.random() < share)
     if faults.options.quorum.policy != "majority" or faults.diskless or "configure" in episodes:

@@ -1,6 +1,7 @@
 """A program with one replica. It uses the library's ``Driver`` as ``AsyncReplica`` does, and tells the ledger.
 
 STATE-ERROR  A call raises only what the faults and the other programs explain.
+STATE-OPEN   A dictionary opens with all that any program had seen before, unless something is in its way.
 """
 
 from __future__ import annotations
@@ -15,13 +16,17 @@ from tests.lab.ring.states.connection import RETRY, Connection, SimDialer
 from tests.lab.ring.states.copy import PLAIN, DictionaryCopy, ListCopy, Rejected
 from tests.lab.ring.states.ledger import Ledger
 from tests.lab.ring.states.plan import DICTIONARY, MB
+from tests.lab.ring.states.replays import Replays
 from tests.lab.ring.states.runtime import SimRuntime
 from vsync.client.membership import Membership
+from vsync.client.session_groups import FINISH_S
 from vsync.errors import Diverged, NotConnected, NotMember, RequestFailed, ResultLost, StateLost
 from vsync.ipc.reply import Reply
 from vsync.replicas.driver.flows import Driver
 from vsync.replicas.driver.steps import Options
+from vsync.replicas.member import Member
 from vsync.replicas.offers import STORE
+from vsync.replicas.replay import is_replay
 from vsync.testing.evs_views import Violation
 
 if TYPE_CHECKING:
@@ -53,10 +58,11 @@ class Program:
         self.must_open_again = False  #: A call has said that it keeps its old copy, and follows no other state.
         self.runtime = SimRuntime(self, world.cluster.scheduler)
         self.copy = (
-            DictionaryCopy(self.number, self.look)
+            DictionaryCopy(self.number, self._on_applied)
             if kind == DICTIONARY
-            else ListCopy(self.number, self.look, "risky" in traits and rng.random() < 0.4)
+            else ListCopy(self.number, self._on_applied, "risky" in traits and rng.random() < 0.4)
         )
+        self._replays = Replays(ledger)
         self._opened: Reply | None = None
         self._looked_at: object = None
 
@@ -84,6 +90,15 @@ class Program:
         if is_loaded and self.generation and seen != self._looked_at:
             self._looked_at = seen
             self.judge(self.ledger.sees, self, self.generation, self.copy.numbers)
+            self._replays.has(self.generation, self.copy.numbers)
+
+    def _on_applied(self) -> None:
+        assert self.driver is not None
+        *earlier, write = self.copy.numbers
+        if not (is_imported := self.driver.calls.member.feed.is_loading):
+            self._replays.has(self.generation, earlier)
+        self.judge(self._replays.applies, self, abs(write), is_replay(), is_imported)
+        self.look()
 
     # -- its life
 
@@ -115,12 +130,29 @@ class Program:
                     self.driver = Driver(self.runtime, group, dialer, options)
                     break
             await self.runtime.sleep(RETRY)
+        if "peeks" in self.world.plan.traits and isinstance(entries := options.machine.entries, DictionaryCopy):
+            self.runtime.start(self._await_entries(self.driver, entries))
         opened.settle(None, None)
         await self.driver.run()
         if not self.driver.calls.is_closed and not self.runtime.is_halted:
             self.judge(self._check_error, self.driver.calls.cause)
             self.world.met[f"replica stops: {type(self.driver.calls.cause).__name__}"] += 1
         self.world.cluster.scheduler.after(0, self.kill)
+
+    async def _await_entries(self, driver: Driver, entries: DictionaryCopy) -> None:
+        """Wait like the constructor of a dictionary, and judge what ``peek`` would then find."""
+        before, began = self.ledger.known(), self.runtime.now()
+        await driver.await_state(lambda: entries.is_loaded)
+        if entries.is_loaded:
+            self.judge(self.ledger.answered, self, before, self.generation, list(entries.keys()))
+            self.world.met["opening judged"] += self.world.guarantee.covers(self.era)
+        elif self.runtime.now() - began < FINISH_S and driver.calls.error is None:
+            self.judge(self._check_obstacle, driver.calls.member)
+
+    def _check_obstacle(self, member: Member) -> None:
+        may_be_refused = member.link.obstacle or MB in self.world.plan.budgets or self.world.has_had_full_disks
+        if member.state not in ("no quorum", "disconnected", "lost") and not may_be_refused:
+            raise Violation("STATE-OPEN", f"{self} opens without the entries while it is {member.state}")
 
     async def _ask(self, session: Connection, service: str, verb: str, args: Mapping[str, Any]) -> Reply:
         session.request(service, verb, args, (reply := Reply()).settle)
@@ -154,6 +186,7 @@ class Program:
         ledger, number = self.ledger, self.world.new_number() if verb == "write" else 0
         before, data = ledger.known(), self.copy.encode(number, kind) if number else None
         ledger.permits += verb == "resume"
+        ledger.begun.add(number)
         try:
             driver, shrinks = self.driver, "shrinks" in self.world.plan.traits and number % 3 > 0
             reply = await (driver.resume(timeout) if verb == "resume" else driver.call(data, timeout, 0, shrinks))

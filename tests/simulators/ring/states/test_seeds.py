@@ -37,6 +37,6 @@ def test_further_seeds_break_no_rule_and_meet_all_that_matters():
         "resume: ok", "read: StateLost", "write: Rejected", "write: Diverged", "write: ResultLost",
         "write: NotMember", "write: no_space", "program: kill", "program: disconnect", "backup judged",
         "vsync backup: own copy", "choice judged: install", "choice judged: keep", "a failed sync is visible",
-        "emptied: quota", "emptied: other files", "emptied: small disk",
+        "emptied: quota", "emptied: other files", "emptied: small disk", "opening judged",
     )  # fmt: skip
     meet_all("states", (*wanted, *EPISODES, *DISK_EPISODES), range(6, 301))
