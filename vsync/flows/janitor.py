@@ -13,6 +13,7 @@ import weakref
 from collections.abc import Callable
 from typing import Any
 
+from vsync.helpers.cpython import forget_raw_thread
 from vsync.helpers.forked import call_in_child
 from vsync.ipc.thread_start import start_thread
 
@@ -59,6 +60,7 @@ class Janitor:
         if self._running.acquire(blocking=False):
             while True:
                 do(self._chores.get())
+                forget_raw_thread()
 
 
 janitor = Janitor()

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 __all__ = [
     "LOOKUP_HELPERS", "LOOP_GETTER", "THREAD_CONTEXT", "GeneratorManager", "NativeRLock", "actions_of",
-    "call_after_joining_threads", "from_c", "get_frame", "has_gil", "has_tls_state",
+    "call_after_joining_threads", "forget_raw_thread", "from_c", "get_frame", "has_gil", "has_tls_state",
     "loop_or_none", "plain_signal", "referenced_context", "running_code", "sha256", "starting_threads",
     "tls_write_of", "without_truststore", "work_item_of",
 ]  # fmt: skip
@@ -127,6 +127,17 @@ def starting_threads() -> Sized:
     If it breaks: nothing happens, because later versions do not need it.
     """
     return getattr(threading, "_limbo", ())
+
+
+def forget_raw_thread() -> None:
+    """Remove the entry that ``threading.current_thread`` has made for the calling thread of ``_thread``, if any.
+
+    Why: logging and ``Thread.join`` make one, and before Python 3.13 it stays listed after its thread has exited.
+    If it breaks: ``threading.enumerate`` shows such threads until others reuse their identifiers.
+    """
+    listed, ident = getattr(threading, "_active", {}), threading.get_ident()
+    if isinstance(listed.get(ident), getattr(threading, "_DummyThread", ())):
+        listed.pop(ident, None)
 
 
 def actions_of(parser: ArgumentParser) -> list[Action]:

@@ -17,7 +17,7 @@ import time
 from collections.abc import Callable
 from types import BuiltinFunctionType
 
-from vsync.helpers.cpython import starting_threads
+from vsync.helpers.cpython import forget_raw_thread, starting_threads
 from vsync.helpers.forked import call_in_child
 
 IS_AFFECTED = sys.version_info[:3] < (3, 11, 6) or sys.version_info[:3] == (3, 12, 0)
@@ -34,7 +34,10 @@ def start_thread(function: Callable[[], object]) -> None:
 
     def run() -> None:
         _starting.discard(run)
-        function()
+        try:
+            function()
+        finally:
+            forget_raw_thread()
 
     try:
         _starting.add(run)

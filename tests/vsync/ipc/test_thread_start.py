@@ -4,9 +4,12 @@ import os
 import subprocess
 import sys
 import textwrap
+import threading
 
 import pytest
 
+from tests.waiting import until
+from vsync.flows.threads import ThreadDriver
 from vsync.ipc import thread_start
 
 #: ``_thread.start_new_thread`` is replaced by one whose threads are late, and which looks like the original. The
@@ -128,3 +131,11 @@ for _ in range(5):
 @pytest.mark.long(except_every=3)
 def test_clients_and_nodes_load_the_protection(module):
     assert output_of(f"import sys, {module}; print('{thread_start.__name__}' in sys.modules)") == ["True"]
+
+
+@pytest.mark.parametrize("start", [thread_start.start_thread, lambda chore: ThreadDriver().later(chore)])
+def test_work_that_asks_for_its_thread_leaves_none_listed(start):
+    """Logging and ``Thread.join`` do that."""
+    seen = []
+    start(lambda: seen.append(threading.current_thread()))
+    until(lambda: seen and seen[0] not in threading.enumerate(), "the thread is forgotten", 20)
