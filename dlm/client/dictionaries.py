@@ -25,7 +25,7 @@ def new_dictionary(
     new_connection, kind = (getattr(late_import(module), key) for module, key in classes)
     target, session = locks.target, locks.session
     if target is None and session is not None and not session.closed:  # $VSYNC_URL may have changed since
-        target = getattr(session.channel, "url", None)
+        target = getattr(session.channel, "dialed_url", None)
     own = new_connection(target, locks.name, locks.reconnect)
     own.not_connected, own.forked_process, own.patience = locks.not_connected, locks.forked_process, locks.patience
     locks.dictionaries[own] = None  # first: either ``close`` finds it, or this finds the client closed
