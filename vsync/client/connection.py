@@ -14,6 +14,7 @@ from typing import Any, TypeVar
 
 from vsync.client.cluster_views import ClusterViews
 from vsync.client.membership import Membership
+from vsync.client.send_buffer import SendBuffer
 from vsync.client.session_groups import SessionGroups, join_timed_out
 from vsync.client.watch import Watching
 from vsync.errors import ForkedProcess, NotConnected, VsyncError
@@ -103,6 +104,7 @@ class Connection(Dialer[Session]):
         self.changed = Signal()  #: a session has begun, or none will. ``redial`` continues while it has listeners
         self._drivers: list[Driver] = []
         self._redialing = threading.Lock()
+        self._former_buffers: list[SendBuffer] = []  #: of previous sessions, with a loss that no call has reported
 
     def _aim(self) -> None:
         named = self._named
@@ -153,6 +155,10 @@ class Connection(Dialer[Session]):
         if self.session is None and channel.remote:
             self.first_node = channel.welcome["node"]["name"]
         return Session(channel, lambda: self.on_ended())
+
+    def _retire(self, session: Session) -> None:
+        buffers = dict.fromkeys([*self._former_buffers, *session.send_buffers()])
+        self._former_buffers = [buffer for buffer in buffers if not buffer.is_idle() or buffer.dropped]
 
     def _news(self, session: Session) -> None:
         self._close_if_unused()
@@ -306,6 +312,10 @@ class Connection(Dialer[Session]):
         return restart_note.remaining_us(self._socket) / 1e6 if self._socket else 0
 
     # -- closing
+
+    def send_buffers(self) -> list[SendBuffer]:
+        """Return those that closing must finish. The previous ones come last, because they raise."""
+        return [*(self.session.send_buffers() if self.session else ()), *self._former_buffers]
 
     def users(self) -> Users:
         """Return what to refer to for as long as this connection may be needed. Without users, it closes."""

@@ -51,6 +51,29 @@ def test_an_async_client_opens_states_after_a_restart_but_its_members_learn_of_i
     asyncio.run(main())
 
 
+def test_closing_reports_the_unsent_messages_of_a_previous_session(cluster):
+    def lose_a_message(group):
+        group._send_buffer._transmit = lambda *_: None
+        group._send_buffer.add(b"lost", "agreed", None)
+        group._channel._end("the connection was lost")
+
+    async def main():
+        client = vsync.AsyncClient(cluster.url())
+        lose_a_message(await client.join("lossy"))
+        await client.watch("lossy")
+        with pytest.raises(vsync.NotConnected, match="was lost"):
+            await client.close()
+        await client.close()
+
+    asyncio.run(main())
+    client = vsync.Client(cluster.url())
+    lose_a_message(client.join("lossy"))
+    client.status()
+    with pytest.raises(vsync.NotConnected, match="was lost"):
+        client.close()
+    client.close()
+
+
 def test_only_replicas_wait_for_a_daemon_that_is_down(tmp_path):
     async def main():
         async with vsync.AsyncClient(tmp_path / "socket") as client:
