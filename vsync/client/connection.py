@@ -21,7 +21,7 @@ from vsync.errors import ForkedProcess, NotConnected, VsyncError
 from vsync.flows.deadline import FOREVER, Deadline
 from vsync.flows.dialer import Dialer
 from vsync.flows.flow import Driver
-from vsync.flows.server_exit import server_is_exiting, wait_unless_exiting
+from vsync.flows.server_exit import block_unless_exiting, server_is_exiting, wait_unless_exiting
 from vsync.helpers.forked import close_in_child
 from vsync.helpers.timeouts import countdown
 from vsync.helpers.url import check_options, parse
@@ -204,13 +204,12 @@ class Connection(Dialer[Session]):
         return self.follows_restart() or self.restart_wait_s() > 0 or (waits and self.may_get_daemon())
 
     async def _wait_for(self, channel: Channel, reply: Reply, timeout: float | None) -> bool:
-        async def block(seconds: float | None) -> bool:
-            return channel.wait_for(reply, seconds)  # unlike the driver's wait, this works in the reader thread
-
         def suspend(seconds: float | None) -> Awaitable[bool]:
             return self.driver().wait(reply.done, seconds, reply)
 
-        return await wait_unless_exiting(block if self.blocks else suspend, timeout, self.not_connected)
+        if self.blocks:  # unlike the driver's wait, that of the channel works in the reader thread
+            return block_unless_exiting(partial(channel.wait_for, reply), timeout, self.not_connected)
+        return await wait_unless_exiting(suspend, timeout, self.not_connected)
 
     async def join(
         self, kind: type[M], group: str, data: bytes | str | None, permissions: int | None, receive: bool = True,

@@ -12,6 +12,7 @@ from vsync.client.events import Message, View
 from vsync.client.inbox import Ended
 from vsync.client.membership import Membership, Order, checked_message, translated
 from vsync.errors import RequestFailed, VsyncError
+from vsync.flows.server_exit import call_unless_exiting
 from vsync.helpers.timeouts import seconds_to_wait
 
 
@@ -67,7 +68,7 @@ class Group(Membership):
         self._send_buffer.check_size(data)
         self._send_buffer.flush(timeout)
         try:
-            self._channel.call("group", "send", self._send_args(data, order), timeout)
+            call_unless_exiting(self._channel, "group", "send", self._send_args(data, order), timeout)
         except RequestFailed as error:
             raise translated(error) from None
 
@@ -107,7 +108,7 @@ class Group(Membership):
             return
         self._stop_sending()
         try:
-            self._channel.call("group", "leave", {"group": self.name})
+            call_unless_exiting(self._channel, "group", "leave", {"group": self.name})
         except VsyncError as error:
             self._has_left(error)
         else:

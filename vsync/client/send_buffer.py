@@ -18,6 +18,7 @@ from functools import partial
 import msgpack
 
 from vsync.errors import Backpressure, MessageTooLarge, NotConnected, NotMember, NotSafe, RequestFailed, VsyncError
+from vsync.flows.server_exit import block_unless_exiting
 from vsync.ipc.channel import OnReply
 from vsync.ipc.reply import Signal, wait_until
 from vsync.types.views import MAX_MESSAGE
@@ -86,8 +87,11 @@ class SendBuffer:
 
     def finish(self, timeout: float | None) -> None:
         """As ``flush``, at the end: it raises only if messages may be lost, and no other call has said so."""
-        if not self._settled(self.is_idle, timeout):
-            self.end(NotConnected("the session closed before the node accepted all messages; some may be lost"))
+        try:
+            if not self._settled(self.is_idle, timeout, delays_exit=timeout is not None):
+                raise NotConnected("the session closed before the node accepted all messages; some may be lost")
+        except NotConnected as error:
+            self.end(error.with_traceback(None))
         if self.dropped:
             self._raise_failure()
 
@@ -146,12 +150,16 @@ class SendBuffer:
             self.dropped = False
             raise type(self.failure)(str(self.failure))
 
-    def _settled(self, ready: Callable[[], bool], timeout: float | None) -> bool:
+    def _settled(self, ready: Callable[[], bool], timeout: float | None, delays_exit: bool = False) -> bool:
         if not self.failure and not ready():
             if (turn := self._turn.get(None)) and turn.caller == threading.get_ident():
                 turn.interrupted = True  # this is a signal handler, and that request cannot go on before it ends
             self._resume()
-            return wait_until(lambda: self.failure or ready(), timeout, self.changed)
+
+            def wait(seconds: float | None) -> bool:
+                return wait_until(lambda: self.failure or ready(), seconds, self.changed)
+
+            return wait(timeout) if delays_exit else block_unless_exiting(wait, timeout)
         return True
 
     def _send(self, batch: bytes, order: str, on_reply: OnReply) -> None:

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
-from typing import TypeVar
+from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
+from typing import Any, TypeVar
 
 from vsync.errors import NotConnected
 from vsync.flows.deadline import GRACE_S, Deadline
-from vsync.flows.flow import CANCEL_SCOPE, Cancellation, Driver, Flow
+from vsync.flows.flow import CANCEL_SCOPE, Cancellation, Driver, Flow, run
 from vsync.helpers.cpython import plain_signal
+from vsync.ipc.channel import Channel
+from vsync.ipc.reply import Reply
 
 _R = TypeVar("_R")
 _POLL_S = 0.2
@@ -70,6 +73,32 @@ async def wait_unless_exiting(
         if grace.over and server_is_exiting() and is_stuck():
             raise error("this call no longer waits for the cluster, because the server was told to exit")
     return True
+
+
+def block_unless_exiting(
+    wait: Callable[[float | None], bool], timeout: float | None, error: type[NotConnected] = NotConnected
+) -> bool:
+    """As ``wait_unless_exiting``, for a wait that blocks its thread."""
+
+    async def flow(seconds: float | None) -> bool:
+        return wait(seconds)
+
+    return run(wait_unless_exiting(flow, timeout, error)) if has_server() else wait(timeout)
+
+
+def call_unless_exiting(
+    channel: Channel, service: str, verb: str, args: Mapping[str, Any], timeout: float | None = None
+) -> Any:
+    """As ``Channel.call``, for a request whose caller may wait without a limit."""
+    if not has_server():
+        return channel.call(service, verb, args, timeout)
+    reply = Reply()
+    channel.request(service, verb, args, reply.settle)
+    if not block_unless_exiting(partial(channel.wait_for, reply), timeout):
+        raise TimeoutError(f"the node has not answered within {timeout:g} s")
+    if reply.error is not None:
+        raise reply.error
+    return reply.result
 
 
 class ServerStart:

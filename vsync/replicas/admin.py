@@ -14,7 +14,7 @@ import msgpack
 from vsync.client.client import Client, Embedded, connect
 from vsync.client.session_groups import UNOWNED
 from vsync.errors import NotConnected, RequestFailed, SnapshotError
-from vsync.flows.server_exit import server_is_exiting
+from vsync.flows.server_exit import call_unless_exiting, server_is_exiting
 from vsync.helpers.timeouts import countdown, seconds_to_wait
 from vsync.ipc.channel import Channel
 from vsync.replicas.importing import exported, stream
@@ -71,7 +71,8 @@ def _ask(
     rest, pause, why = countdown(timeout), FIRST_PAUSE_S, ""
     while True:
         try:
-            return channel.call("states", verb, args, None if rest() is None else max(rest() or 0, LONGEST_PAUSE_S))
+            seconds = None if rest() is None else max(rest() or 0, LONGEST_PAUSE_S)
+            return call_unless_exiting(channel, "states", verb, args, seconds)
         except RequestFailed as error:
             if error.code not in delays:
                 raise

@@ -1,6 +1,7 @@
 """uvicorn's signal handler only sets a flag, which every wait for the cluster must obey."""
 
 import asyncio
+import contextlib
 import signal
 from types import SimpleNamespace
 
@@ -85,3 +86,31 @@ def test_reading_events_does_not_hold_up_the_start(server):
             with pytest.raises(vsync.NotConnected, match="told to exit"):
                 read()
         server.should_exit = False
+
+
+def fill_the_buffer(client, group):
+    for _ in range(3):
+        group.send(bytes(1 << 20), timeout=5)
+
+
+@pytest.mark.parametrize(
+    "call",
+    [
+        fill_the_buffer,
+        lambda client, group: group.send(b"", wait=True),
+        lambda client, group: (group.leave(), list(group)),
+        lambda client, group: (group.send(b""), group.leave()),
+        lambda client, group: vsync.delete_state(client, "shop"),
+    ],
+    ids=["send", "confirmed send", "leave", "leave after a send", "delete_state"],
+)
+def test_a_thread_does_not_wait_for_a_silent_daemon(server, call):
+    with MemoryCluster(1), vsync.Client() as client:
+        group = client.join("shop")
+        client.channel._transmit = lambda *_: None
+        server.handle_exit()
+        with pytest.raises(vsync.NotConnected, match="told to exit"):
+            call(client, group)
+        client.channel.close()
+        with contextlib.suppress(vsync.NotConnected):
+            client.close()

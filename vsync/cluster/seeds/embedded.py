@@ -19,8 +19,7 @@ from vsync.cluster.seeds.supervisor import Supervisor
 from vsync.config import addresses
 from vsync.config.file import DEFAULT_CLUSTER, Site, load, load_site, load_without_file, refuse_client_keys
 from vsync.errors import ConfigError, NotConnected
-from vsync.flows.flow import run
-from vsync.flows.server_exit import wait_unless_exiting
+from vsync.flows.server_exit import block_unless_exiting
 from vsync.runtime.process import NodeProcess
 from vsync.runtime.thread import LaunchSettings, NodeThread
 from vsync.transport.config import TRANSPORTS, TransportConfig
@@ -127,11 +126,7 @@ class Seeded:
 
     def wait_for_node(self, supervisor: Supervisor) -> None:
         """Return when the node runs. Raises ``VsyncError`` or ``TimeoutError``."""
-
-        async def launched(seconds: float | None) -> bool:
-            return supervisor.wait_for_launch(seconds)
-
-        if not run(wait_unless_exiting(launched, self._timeout)):
+        if not block_unless_exiting(supervisor.wait_for_launch, self._timeout):
             why = supervisor.why_waiting
             raise TimeoutError(f"the node has not found its cluster within {self._timeout:g} s: {why}")
         if supervisor.wait(0):
