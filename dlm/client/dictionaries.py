@@ -33,5 +33,6 @@ def new_dictionary(
         raise NotConnected(CLOSED_BY_PROGRAM)
     dictionary = kind(own, name, on_change=on_change, permissions=permissions)
     if on_change is None:  # with a callback, a dictionary is useful without any reference to it
-        own.when_dropped(dictionary, own.close_now)
+        replica = dictionary._replica
+        own.when_dropped(dictionary, lambda _: replica._close_when_finished())
     return dictionary

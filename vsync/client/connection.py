@@ -10,6 +10,7 @@ import os
 import threading
 import weakref
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any, TypeVar
 
 from vsync.client.cluster_views import ClusterViews
@@ -321,17 +322,16 @@ class Connection(Dialer[Session]):
         if (users := self._users()) is None:
             users = Users()
             self._users = weakref.ref(users)
-            self.when_dropped(users, self._drop)
+            self.when_dropped(users, Connection._drop)
         return users
 
-    def when_dropped(self, user: object, action: Callable[[], None]) -> None:
+    def when_dropped(self, user: object, action: Callable[[Connection], None]) -> None:
         """Let the driver call ``action`` after ``user`` has been collected, which can happen in any thread."""
         connection = weakref.ref(self)  # an open channel keeps its connection alive, and nothing else needs to
-        method = weakref.WeakMethod(action)
 
         def pass_on() -> None:
             if (alive := connection()) is not None and alive._drivers:
-                alive._drivers[0].later(method())
+                alive._drivers[0].later(partial(action, alive))
 
         weakref.finalize(user, pass_on).atexit = False
 

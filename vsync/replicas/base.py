@@ -104,6 +104,11 @@ class BaseReplica:
         runtime.start(driver.run())
         finish_at_exit(self._at_exit, driver.ended)
 
+    def _close_when_finished(self) -> None:
+        """The program has dropped this replica, so no caller can wait for its submitted writes."""
+        if self._running is not None:
+            self._running.leave_when_finished()
+
     def _at_exit(self, deadline: float) -> None:
         """Only report the open writes. To run an event loop again would also run the program's other tasks."""
         if self._calls.member.outbox.has_submitted_writes:

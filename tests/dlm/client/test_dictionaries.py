@@ -7,6 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import dlm
+import vsync
 from dlm.testing.clusters import MemoryCluster
 from tests.dlm.client.embedded import single_node
 from tests.waiting import until
@@ -78,6 +79,52 @@ def test_a_dictionary_outlives_its_dropped_client_but_not_its_own_last_reference
     del shop
     until(lambda: gc.collect() >= 0 and driver.ended.settled)
     assert driver.calls.group._channel.end_reason
+
+
+def submit_in_a_thread(name):
+    shop = dlm.Client().dictionary(name)
+    futures = [shop.submit(key, bytes(1000)) for key in range(500)]
+    driver = shop._replica._driver
+    del shop
+    until(driver.ended.done)
+    return futures
+
+
+def submit_in_a_task(name):
+    async def main():
+        shop = await dlm.AsyncClient().dictionary(name).open()
+        return [shop.submit(key, bytes(1000)) for key in range(500)]
+
+    return asyncio.run(main())
+
+
+@pytest.mark.parametrize("submit", [submit_in_a_thread, submit_in_a_task])
+def test_a_dropped_dictionary_finishes_its_submitted_writes(cluster, submit):
+    assert [future.exception() for future in submit(submit.__name__)] == [None] * 500
+    with cluster.connect().dictionary(submit.__name__) as shop:
+        assert len(shop) == 500
+
+
+def test_a_dropped_dictionary_reports_a_submitted_write_that_fails(caplog):
+    with single_node() as node:
+        shop = dlm.Client(node).dictionary("full")
+        driver, shop._replica._calls.member.outbox.act = shop._replica._driver, bool
+        shop.submit("tea", 1)
+        del shop
+        until(lambda: driver.calls.member.closing or driver.ended.settled)
+        outbox = driver.calls.member.outbox
+        outbox.fail(outbox.calls(), lambda: dlm.RequestFailed("quota"))
+        driver.calls.inbox._wake()
+        until(driver.ended.done)
+    assert "submitted write that has failed" in caplog.text
+
+
+def test_a_write_of_unknown_fate_raises_the_exception_of_dlm(cluster):
+    with cluster.connect().dictionary("fate") as shop:
+        outbox = shop._replica._calls.member.outbox
+        outbox.act = lambda: outbox.fail(outbox.calls(), lambda: vsync.NotConnected("it may have been applied"))
+        with pytest.raises(dlm.NotConnected, match="may have been applied"):
+            shop["tea"] = 1
 
 
 def write_in_a_thread(url, **options):

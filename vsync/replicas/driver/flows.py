@@ -190,6 +190,22 @@ class Driver:
         self.calls.begin_leaving()
         return self.calls.leave()
 
+    def leave_when_finished(self) -> None:
+        """As ``close``, but the member's own steps do the waiting. A failure of the writes is logged."""
+        calls, member = self.calls, self.calls.member
+        earlier = member.outbox.failure
+
+        def leave_if_finished() -> None:
+            if calls.error is None and not (member.outbox.has_submitted_writes or member.is_uploading):
+                calls.stepped.listeners.discard(leave_if_finished)
+                if (failure := member.outbox.failure) is not None and failure is not earlier:
+                    calls.report_failure(failure)
+                self.leave()
+
+        member.closing = True
+        calls.stepped.listeners.add(leave_if_finished)
+        calls.inbox._wake()
+
     async def _finish_and_leave(self) -> None:
         try:
             await self._finish(FINISH_S)

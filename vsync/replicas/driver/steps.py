@@ -132,7 +132,7 @@ class Calls:
         if version != 0:
             check_version(version, self._options.version)
         succession = self.succession
-        answer = partial(succession.answer, done, succession.raised_not_connected)
+        answer = partial(self._answer, done, succession.raised_not_connected)
         call = Call(data is not None, data or b"", answer, version, has_timeout, bool(shrinks))
         if succession.superseded and self.error is None:
             done(None, self._superseded_error())
@@ -143,6 +143,13 @@ class Calls:
             self.member.outbox.fail([call], self.error)
         self.inbox._wake()
         return call
+
+    def _answer(
+        self, done: Callable[[Any, Exception | None], None], is_retry: bool, result: Any, error: Exception | None
+    ) -> None:
+        if type(error) is NotConnected:  # the member does not know which library the program uses
+            error = self.connection.own_error(error)
+        self.succession.answer(done, is_retry, result, error)
 
     def sync_directly(self, timeout: float | None) -> bool:
         """For a thread that may block: try a read without waking the replica's thread, which halves its cost.
