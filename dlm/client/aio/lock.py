@@ -12,7 +12,7 @@ from dlm.client.aio.held import AsyncHandle, AsyncHeld, AsyncHeldAll
 from dlm.client.lock import LockAllBase
 from dlm.client.session.flows import Claims, async_call
 from dlm.client.session.owners.callers import Caller
-from dlm.client.session.owners.surroundings import running_task
+from dlm.client.session.owners.surroundings import running_loop, running_task
 from dlm.client.session.with_blocks import Entry, expect_entry, pop_entry, take_expectation
 from dlm.recipes.eager import intercepted
 from dlm.recipes.lock_object import LockObject, NamedLock
@@ -102,14 +102,16 @@ def _for_calling_task(method: Callable[..., Flow[Any]], lock: LockObject[Any], /
     """Give an acquisition to the task that calls ``acquire``, even if another one runs it.
 
     In Python 3.11, ``asyncio.wait_for`` makes a task for the call, and may cancel it before its first step.
+    A call that is passed to another event loop stays with the task there, because only that loop can release it.
     """
     if running_task() is None:
         return method(lock, *args, **kwargs)
-    reference, caller = lock._add_acquirer(), Caller()
+    reference, caller, loop = lock._add_acquirer(), Caller(), running_loop()
 
     async def acquire() -> Any:
         held = await method(lock, *args, **kwargs)
-        if (note := lock._acquired.get(id(held))) is not None and note.is_handed_over:
+        note = lock._acquired.get(id(held))
+        if note is not None and note.is_handed_over and running_loop() is loop:
             note.acquirer, note.caller = reference, caller
         return held
 
