@@ -31,6 +31,9 @@ async def convert(
     session.check_process()
     session.driver.usable()
     refusals.check_friendly(flags)
+    if session.keeper.releasing and deadline.timeout != 0 and _may_wait(record.mode, new):
+        await _wait_for_releases(held, deadline)
+        session = held._session
     record.require_unreleased("E8")
     if record.hold_until:
         if flags & Flag.PERSISTENT:
@@ -69,9 +72,24 @@ async def convert(
         await held._convert(new, deadline.rest(), flags=flags)  # that of a kept lock outlasts the restart
     if record.doubt:
         record.ignored_since = 0
-        if not (new is old or is_down(old, new)):  # only work that continues needs a stronger mode
+        if _may_wait(old, new):  # only work that continues needs a stronger mode
             held._told(record.loss_now())
     held._raise_if_lost()
+
+
+def _may_wait(old: Mode, new: Mode) -> bool:
+    return not (new is old or is_down(old, new))
+
+
+async def _wait_for_releases(held: LockHandle, deadline: Deadline) -> None:
+    """Wait until the conversion cannot overtake a release that has to move (M29), or has a failure to report."""
+    keeper = held._session.keeper
+
+    def is_over() -> bool:
+        return bool(keeper.has_moved_releases() or held.released or held._loss_now())
+
+    if not is_over():
+        await held._poll_until(is_over, deadline.rest())
 
 
 async def _keep_for_restart(held: LockHandle, deadline: Deadline) -> bool:
@@ -170,6 +188,9 @@ class Conversion(Reply):
             if not self.settled and kept.awaits_verdict():  # the caller must stop its work; the conversion goes on
                 Reply.settle(self, None, error)
             return
+        if not (ended or self._abandoned) and _may_wait(old, new) and not kept.keeper.has_moved_releases():
+            kept.keeper.changed[kept] = None  # M29. The keeper polls for as long as a release is unfinished
+            return
         self._cut_off = None
         if ended:
             self._old = record.mode  # the one that is certain
@@ -177,7 +198,7 @@ class Conversion(Reply):
             return
         mode = Mode(kept.resumed["mode"]) if kept.moves != self._moves else old
         was_demoted = mode is Mode.NL and mode not in (old, new)  # it gave up its mode while it waited
-        may_wait, is_granted = not (new is old or is_down(old, new)), mode is not old and not was_demoted
+        may_wait, is_granted = _may_wait(old, new), mode is not old and not was_demoted
         # Only the lost reply knew whether the lock was demoted before its grant, so the program must assume that.
         if was_demoted or (is_granted and may_wait and self._args.get("convdeadlk")):
             self._demoted = True

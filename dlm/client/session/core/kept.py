@@ -67,6 +67,13 @@ class KeptLocks(ABC):
         """Return a secret for one KEEP. ``os.urandom`` would give up the GIL for each lock."""
         return secret_from(self.seed, next(self._secrets))
 
+    def has_moved_releases(self) -> bool:
+        """True if no release waits for a move. A new request for its name would wait for its own caller."""
+        for kept in reversed(self.releasing.copy()):  # noqa: SIM110 - the newest usually moves last
+            if kept.is_release_delayed():
+                return False
+        return True
+
     def forget(self, kept: Kept) -> None:
         """The lock is an ordinary one from now on."""
         record = kept.record

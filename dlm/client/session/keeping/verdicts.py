@@ -169,7 +169,7 @@ class Verdicts:
             situation = session.root, session.lease()[0], keeper.unrest
             if session.closed or situation == self._ready_in:
                 return True
-            if is_settled := self._has_moved_releases() and self._are_known():
+            if is_settled := keeper.has_moved_releases() and self._are_known():
                 self._ready_in = situation
             return is_settled
 
@@ -181,7 +181,7 @@ class Verdicts:
                     raise NoQuorum(reasons[0])
             if await session.driver.wait(is_ready, patient.within(GRACE_S), session.changed):
                 break
-            if patient.over and self._has_moved_releases() and deadline.timeout:
+            if patient.over and keeper.has_moved_releases() and deadline.timeout:
                 raise refusals.too_late(name, deadline.timeout)
             if patient.over:
                 raise refusals.no_daemon(name, deadline.timeout, "an earlier lock has not reached a node yet")
@@ -189,14 +189,7 @@ class Verdicts:
 
     def may_have_overtaken(self, moved_releases: int) -> bool:
         """True if a request may have met a released lock. It began when ``Moves.moved_releases`` had this value."""
-        return not self._has_moved_releases() or self._moves.moved_releases != moved_releases
-
-    def _has_moved_releases(self) -> bool:
-        """True if no release waits for a move. A new request for its name would wait for its own caller."""
-        for kept in reversed(self._keeper.releasing.copy()):  # noqa: SIM110 - the newest usually moves last
-            if kept.is_release_delayed():
-                return False
-        return True
+        return not self._keeper.has_moved_releases() or self._moves.moved_releases != moved_releases
 
     def _are_known(self) -> bool:
         """True if no lock awaits a verdict, and the keeper has dealt with those that it has resumed in vain."""

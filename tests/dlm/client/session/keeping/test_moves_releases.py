@@ -14,6 +14,13 @@ from tests.mutation import fails_with, named, reverted
 from vsync.testing.evs_views import Violation
 
 
+def cut_off(stage):
+    """Node 1 loses the others while a task there waits for one lease, and is then evicted."""
+    stage.cluster.advance(LEASE_S / 2)
+    stage.cluster.partition({1}, {2, 3})
+    stage.cluster.advance(2 * LEASE_S)
+
+
 def release_and_request(stage, request, remote=True):
     """A task at node 1 holds ``r``. It releases it after that node was cut off, and makes its next request."""
     program = stage.program(1, remote)
@@ -26,9 +33,7 @@ def release_and_request(stage, request, remote=True):
         return await request(program.client)
 
     call = stage.begin(program, work)
-    stage.cluster.advance(LEASE_S / 2)
-    stage.cluster.partition({1}, {2, 3})
-    stage.cluster.advance(2 * LEASE_S)
+    cut_off(stage)
     return call
 
 
@@ -97,3 +102,47 @@ def test_a_real_deadlock_is_still_reported_after_an_outage():
     call = release_and_request(stage, lock_twice)
     stage.cluster.heal()
     assert isinstance(stage.result(call), dlm.Deadlock)
+
+
+@pytest.mark.parametrize("is_cut_off", [True, False], ids=["before the move", "between two moves"])
+def test_a_conversion_does_not_meet_the_lock_that_its_caller_has_released(is_cut_off):
+    """The task has ``r`` twice in PR. The lock that it converts is resumed before the one that it has released."""
+    stage = KeepStage(stable=True)
+    program = stage.program(1, remote=True)
+    program.roams, program.client._connection.keeper.moves.batches.size = False, 1
+
+    async def work():
+        first, second = [await program.client.acquire("r", "PR", keep=True) for _ in range(2)]
+        kept = first._record.kept
+        await program.process.wait(lambda: False, LEASE_S)
+        await second.release()
+        if not is_cut_off:
+            await program.process.wait(lambda: kept.resumed, None, first._record.observe())
+        await first.convert("EX")
+        return first.mode
+
+    call = stage.begin(program, work)
+    cut_off(stage)
+    stage.cluster.heal()
+    assert stage.result(call) is dlm.Mode.EX
+
+
+def test_a_party_still_waits_at_the_end_of_its_barrier_when_a_release_moves():
+    """The keeper cancels the request with which it waits for the other party."""
+    stage = KeepStage(stable=True)
+    program, other = stage.program(1), stage.program(3)
+    program.roams = False
+
+    async def work():
+        async with program.client.barrier("b", 2), program.client.lock("r", keep=True):
+            await program.process.wait(lambda: False, LEASE_S)
+
+    async def stay():
+        async with other.client.barrier("b", 2):
+            await other.process.wait(lambda: False, 2 * KEEP_S)
+
+    call, staying = stage.begin(program, work), stage.begin(other, stay)
+    cut_off(stage)
+    stage.cluster.heal()
+    assert stage.result(call) is None
+    assert stage.result(staying) is None

@@ -282,7 +282,7 @@ def test_a_waiting_request_does_not_check_every_delayed_release():
 
     keeper = kept_events.Trial("local:").client._connection.keeper
     keeper.releasing = {Delayed(): None for _ in range(100)}
-    assert not keeper.verdicts._has_moved_releases()
+    assert not keeper.has_moved_releases()
     assert len(checked) == 1
 
 
