@@ -3,7 +3,9 @@
 import asyncio
 import gc
 import inspect
-from contextlib import AsyncExitStack, closing, contextmanager, nullcontext
+import itertools
+import types
+from contextlib import AsyncExitStack, closing, contextmanager, nullcontext, suppress
 
 import pytest
 
@@ -249,6 +251,56 @@ def test_a_block_does_not_own_what_a_call_has_yet_to_return(rival, monkeypatch, 
     is_granted, may_return = asyncio.Event(), asyncio.Event()
     monkeypatch.setattr(last_step, stall)
     asyncio.run(main())
+
+
+@types.coroutine
+def cancelled_at(step, coroutine):
+    """Run a coroutine, and cancel its task when it has paused so often."""
+    resume, argument = coroutine.send, None
+    for number in itertools.count():
+        try:
+            awaited = resume(argument)
+        except StopIteration:
+            return
+        if number == step:
+            asyncio.current_task().cancel()
+        try:
+            resume, argument = coroutine.send, (yield awaited)
+        except asyncio.CancelledError as error:
+            resume, argument = coroutine.throw, error
+
+
+@stored_or_dropped
+def test_nested_blocks_that_are_cancelled_at_any_step_leave_nothing_behind(rival, is_stored):
+    async def work(locks, keep):
+        async with locks:
+            keep(await locks.acquire("a"))
+            keep(await locks.election("b").campaign())
+            async with locks:
+                keep(await locks.acquire_all("c", "d"))
+                keep(await locks.semaphore("e", 1).acquire())
+                keep(await locks.election("f").campaign())
+
+    async def is_cancelled_at(step, locks, handles):
+        with suppress(asyncio.CancelledError):
+            await cancelled_at(step, work(locks, handles.append if is_stored else id))
+        return asyncio.current_task().cancelling()
+
+    async def main():
+        locks = await dlm.AsyncClient().open()
+        for step in itertools.count():
+            is_cancelled = await asyncio.create_task(is_cancelled_at(step, locks, handles := []))
+            assert all(held.released for held in handles)
+            assert not locks._connection.session.registered
+            assert not locks._connection.block_records
+            await soon(lambda: not memberships(locks), "the end of the memberships")
+            await asyncio.to_thread(lambda: rival.acquire_all(*names, timeout=30).release())
+            if not is_cancelled:
+                await locks.close()
+                return step
+
+    names = "a", "b/leader", "c", "d", "e/permits/0", "f/leader"
+    assert asyncio.run(main()) >= 5
 
 
 def test_the_end_of_a_block_looks_only_at_its_own_locks(play, monkeypatch):
