@@ -186,7 +186,10 @@ class Dialer(ABC, Generic[S]):
                 raise self.not_connected(
                     f"{failure} (before that, {session.farewell})", url=failure.url
                 ) from failure
-            raise failure
+            try:
+                raise failure
+            finally:
+                del failure  # a cycle through the traceback would keep a dropped client's next session open
         assert self.session is not None
         return self.session
 
