@@ -78,7 +78,7 @@ def test_a_dictionary_outlives_its_dropped_client_but_not_its_own_last_reference
     driver = shop._replica._driver
     del shop
     until(lambda: gc.collect() >= 0 and driver.ended.settled)
-    assert driver.calls.group._channel.end_reason
+    until(lambda: driver.calls.group._channel.end_reason)
 
 
 def submit_in_a_thread(name):

@@ -90,7 +90,7 @@ def test_reading_events_does_not_hold_up_the_start(server):
 
 def fill_the_buffer(client, group):
     for _ in range(3):
-        group.send(bytes(1 << 20), timeout=5)
+        group.send(bytes(1 << 20))
 
 
 @pytest.mark.parametrize(

@@ -138,4 +138,4 @@ def test_work_that_asks_for_its_thread_leaves_none_listed(start):
     """Logging and ``Thread.join`` do that."""
     seen = []
     start(lambda: seen.append(threading.current_thread()))
-    until(lambda: seen and seen[0] not in threading.enumerate(), "the thread is forgotten", 20)
+    until(lambda: seen and seen[0] not in threading.enumerate(), "the thread is forgotten")
