@@ -9,6 +9,7 @@ import pytest
 
 import vsync
 from dlm.testing.clusters import MemoryCluster
+from tests.vsync.cluster.seeds.loopback import new_address, seeded
 from vsync.cluster.seeds import embedded
 
 
@@ -37,6 +38,20 @@ def test_the_wait_for_the_seeds_ends(server):
     [kind] = (each for each in vars(embedded).values() if hasattr(each, "wait_for_node"))
     with pytest.raises(vsync.NotConnected):
         kind.wait_for_node(SimpleNamespace(_timeout=None), SimpleNamespace(wait_for_launch=wait_for_launch))
+
+
+@pytest.mark.live
+def test_an_embedded_node_that_waits_for_its_seeds_does_not_hold_up_the_start(server, tmp_path):
+    async def lifespan():
+        async with node:
+            pytest.fail("no seed is running")
+
+    node = seeded(tmp_path / "a", seeds=new_address(), join_timeout=None)
+    server.handle_exit()
+    for start in node.start, lambda: asyncio.run(lifespan()):
+        with pytest.raises(vsync.NotConnected, match="told to exit"):
+            start()
+        assert node.wait(0)
 
 
 def test_the_wait_for_a_daemon_ends(server, tmp_path):
