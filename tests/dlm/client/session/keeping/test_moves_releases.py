@@ -1,5 +1,9 @@
 """A release that a fault has swallowed is repeated after a RESUME. That must close no cycle of waits (M29)."""
 
+import asyncio
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, suppress
+
 import pytest
 
 import dlm
@@ -11,6 +15,7 @@ from tests.lab.locks.programs.calls import RandomCalls
 from tests.lab.locks.swarm.mutants import MUTANTS
 from tests.lab.mutant import FIRST
 from tests.mutation import fails_with, named, reverted
+from tests.waiting import until
 from vsync.testing.evs_views import Violation
 
 
@@ -51,6 +56,47 @@ def test_a_task_that_holds_nothing_gets_no_deadlock_after_an_outage(kind, remote
     result = stage.result(call)
     assert not isinstance(result, dlm.DLMError)
     assert result.valid
+
+
+def in_thread(locks, cut):
+    with closing(locks):
+        with suppress(dlm.LockLost), locks.lock("r", keep=True):
+            cut()
+        with locks.lock("r") as held:
+            return held.fence
+
+
+async def in_task(locks, cut):
+    try:
+        with suppress(dlm.LockLost):
+            async with locks.lock("r", keep=True):
+                cut()
+        async with locks.lock("r") as held:
+            return held.fence
+    finally:
+        await locks.close()
+
+
+@pytest.mark.parametrize("kind", [dlm.Client, dlm.AsyncClient])
+def test_neither_a_real_thread_nor_a_real_task_gets_that_deadlock(dlm_cluster, kind):
+    def cut():
+        dlm_cluster.partition("a")
+        dlm_cluster.advance(0.5)  # the token is lost, but the lease lasts
+        cuts.append((locks._connection.session, dlm_cluster.now))
+
+    def work():
+        return in_thread(locks, cut) if kind is dlm.Client else asyncio.run(in_task(locks, cut))
+
+    locks, cuts = kind(dlm_cluster.url("a")), []
+    with ThreadPoolExecutor(1) as pool:
+        call = pool.submit(work)
+        ((session, cut_at),) = until(lambda: cuts, "the partition")
+        # On a slow machine the eviction comes first, and then the library delays the request.
+        until(lambda: 0 in [each.fence for each in session.records()] or dlm_cluster.now > cut_at + 2)
+        dlm_cluster.settle()
+        dlm_cluster.heal()
+        dlm_cluster.settle()
+        assert call.result()
 
 
 @fails_with(named(MUTANTS, "late: a released lock deadlocks the next request"), raises=Violation)
