@@ -3,6 +3,7 @@
 A process group tells them which workers are running, so each can compute which shards it should own. A lock on
 each shard ensures that two workers never own it simultaneously, even while they disagree about the assignment.
 The client has ``patience=0``, so that a worker continues to serve its shards while its daemon is down.
+The group belongs to the first worker's user and group. For other users, pass ``permissions=0o666`` to ``join``.
 """
 
 import hashlib

@@ -50,8 +50,9 @@ def test_shards_follow_the_workers_and_stay_through_a_rolling_restart(site):
     shards = [f"shards/{number}" for number in range(32)]
 
     def worker(number, url):
-        """With fixed ids, workers 1 to 3 have known shares."""
-        return start(site, WORKER.replace("uuid.uuid4().bytes", f"b'{number}'"), url)
+        """With fixed ids, workers 1 to 3 have known shares. The remote one is another user."""
+        program = WORKER.replace("data=self.id", "data=self.id, permissions=0o666")
+        return start(site, program.replace("uuid.uuid4().bytes", f"b'{number}'"), url)
 
     def tokens(*shares):
         """Wait until the workers own so many shards each. Return the fencing tokens of all shards."""
