@@ -6,20 +6,21 @@ import contextlib
 import threading
 from collections.abc import Callable, Coroutine, Iterable
 from concurrent.futures import Future
+from functools import partial
 from typing import Any, Self
 
 from vsync.client.client import Client, Embedded, ThreadConnection
 from vsync.client.group import Group
 from vsync.client.inbox import Inbox
 from vsync.client.session_groups import FINISH_S
-from vsync.errors import VsyncError
+from vsync.errors import ResultLost, VsyncError
 from vsync.flows.flow import run
 from vsync.flows.threads import ThreadDriver
 from vsync.helpers.timeouts import countdown, seconds_to_wait
 from vsync.replicas.base import BaseReplica, result_of
 from vsync.replicas.driver.environment import Event, ProcessRuntime
-from vsync.replicas.driver.steps import Calls
-from vsync.replicas.exiting import finish_if_exiting
+from vsync.replicas.driver.steps import Calls, failure_text
+from vsync.replicas.exiting import finish_if_exiting, note_read, report_unless_read
 from vsync.replicas.importing import SnapshotPath
 from vsync.replicas.link import Machine
 
@@ -27,29 +28,28 @@ Joins = Client | Embedded
 
 
 class _Write(Future[Any]):
-    """A write that was submitted. ``failed`` is shared by those of a replica, and has the last that has failed."""
+    """A write that was submitted. ``report`` gets the text of a failure that the program never reads."""
 
-    is_read = False  #: The program has asked for the outcome.
-
-    def __init__(self, failed: list[_Write]) -> None:
+    def __init__(self, report: Callable[[str], None]) -> None:
         super().__init__()
-        self._failed = failed
+        self._report = report
 
     def result(self, timeout: float | None = None) -> Any:
-        self.is_read = True
-        return super().result(timeout)
+        self.exception(timeout)
+        return super().result()
 
     def exception(self, timeout: float | None = None) -> BaseException | None:
-        self.is_read = True
-        return super().exception(timeout)
+        if (error := super().exception(timeout)) is not None:
+            note_read(self)
+        return error
 
     def cancel(self) -> bool:
         """It may be at other members already."""
         return False
 
     def settle(self, result: Any, error: Exception | None) -> None:
-        if error is not None:
-            self._failed[:] = [self]
+        if error is not None and not isinstance(error, ResultLost):  # that write was applied
+            report_unless_read(self, partial(self._report, failure_text(error)))
         self.set_result(result) if error is None else self.set_exception(error)
 
 
@@ -142,7 +142,6 @@ class Replica(BaseReplica):
             )
         super().__init__(name, Machine(apply, save, load), permissions, reconnect, version, snapshot)
         self._runtime = _ThreadRuntime()
-        self._failed: list[_Write] = []
         shared = node._connection if isinstance(node, Client) else None
         run(self._open(node, shared, ThreadConnection, Group, self._runtime))
 
@@ -181,12 +180,13 @@ class Replica(BaseReplica):
         method may be called from the replica's callbacks.
 
         A program that exits normally waits for its submitted writes: for up to 30 seconds, or 10 seconds without
-        progress. It logs an error if one has failed or is still unconfirmed. To get an exception, call ``close``.
+        progress. It logs an error if one is still unconfirmed. A failure is logged too, if the program drops the
+        future or exits without having read it.
 
         Returns:
             A future for the result or the exception of the write. It cannot be cancelled.
         """
-        future = _Write(self._failed)
+        future = _Write(self._calls.report_failure)
         self._calls.start(Calls.checked(data), future.settle, version, is_submitted=True, shrinks=shrinks)
         finish_if_exiting(self._at_exit)
         return future
@@ -246,9 +246,6 @@ class Replica(BaseReplica):
     def _at_exit(self, deadline: float) -> None:
         if not self._runtime.is_own_thread():
             run(self._driver.finish_submitted(deadline))
-            for write in self._failed.copy():
-                if not write.is_read and (error := write.exception()) is not None:
-                    self._calls.report_failure(error)
 
     def _check_caller(self) -> None:
         if self._runtime.is_own_thread():

@@ -17,7 +17,7 @@ from vsync.flows.server_exit import has_server, wait_unless_exiting
 from vsync.helpers.forked import close_in_child
 from vsync.ipc.reply import Reply, Signal
 from vsync.replicas.driver.environment import Runtime
-from vsync.replicas.driver.steps import Calls, Options
+from vsync.replicas.driver.steps import Calls, Options, failure_text
 from vsync.replicas.driver.succession import WAIT_S
 from vsync.replicas.own_calls import are_over
 from vsync.replicas.replay import forget_inherited_replay
@@ -199,7 +199,7 @@ class Driver:
             if calls.error is None and not (member.outbox.has_submitted_writes or member.is_uploading):
                 calls.stepped.listeners.discard(leave_if_finished)
                 if (failure := member.outbox.failure) is not None and failure is not earlier:
-                    calls.report_failure(failure)
+                    calls.report_failure(failure_text(failure))
                 self.leave()
 
         member.closing = True

@@ -6,6 +6,7 @@ import inspect
 import logging
 from collections.abc import Callable
 from functools import partial
+from traceback import format_exception_only
 from typing import Any, NamedTuple
 
 from vsync.client.connection import Connection, Users
@@ -85,6 +86,7 @@ class Calls:
         self._log = ReplicaLog(group.name, self.member, runtime.log)
         self._rejoin: Rejoin | None = None
         self._overdue = False  #: the log has said that the daemon stays away
+        self._reported = ""  #: the last failure of a submitted write in the log
         self._leaving = self._has_detached = self._reads_directly = False
         self._left: tuple[Membership, Reply] | None = None
         self._leave_by: float | None = None  #: when it ends even if the node has not answered its leave
@@ -362,9 +364,11 @@ class Calls:
             f"has {len(self.member.outbox.submitted())} submitted writes that may be lost, because {why}"
         )
 
-    def report_failure(self, error: BaseException) -> None:
-        """Log the failure of a submitted write."""
-        self._log.failure(f"has a submitted write that has failed: {type(error).__name__}: {error}")
+    def report_failure(self, error: str) -> None:
+        """Log the failure of a submitted write. Thousands may fail for one reason, so a repetition is omitted."""
+        if error != self._reported:
+            self._reported = error
+            self._log.failure(f"has a submitted write that has failed: {error}")
 
     def _is_intended(self, cause: BaseException) -> bool:
         """True if the program has replaced it, has closed its client, has stopped its node, or has forked."""
@@ -379,6 +383,11 @@ class Calls:
             self.connection.forked_process,
             f"the replica of {self.group.name!r} belongs to the parent process; create a new one",
         )
+
+
+def failure_text(error: Exception) -> str:
+    """Return the class and the message of an exception, even if the program's ``__str__`` fails."""
+    return "".join(format_exception_only(error)).strip()
 
 
 def _is_caused_by_program(error: NotConnected) -> bool:
