@@ -9,6 +9,7 @@ from unittest import mock
 import pytest
 
 import vsync
+from dlm.recipes.notifier import group_of
 from tests.live.cores import Cores
 from tests.vsync.group_bus import Bus, packed
 from tests.vsync.running import alone
@@ -137,6 +138,14 @@ def test_the_groups_of_states_and_services_get_no_default(user):
     name = "s:g" if user == "service" else "g"
     assert call(one, ANN, "join_owned", name, data=MEMBER_DATA + b"x" if user == "member" else None) == {}
     assert call(two, STRANGER, "join", name) == {}
+
+
+@pytest.mark.parametrize("key", [b"short", b"long" * 60])
+def test_no_program_comes_to_own_the_group_of_a_recipe(key):
+    cores, group = Cores(2), group_of("default", "barrier", key)
+    for session in (ANN, STRANGER):
+        cores[1].open_session(session, Credentials(1, *USERS[session]), cores.now)
+        assert cores.call(1, "group", "join_owned", session, group=group) == {}
 
 
 @pytest.mark.parametrize("in_task", [False, True])
