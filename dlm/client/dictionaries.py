@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from dlm.client.session.connection import Connection
+from dlm.client.session.lock_client import LockClient
 from dlm.errors import NotConnected
 from vsync.helpers.late_import import late_import
 from vsync.ipc.channel import CLOSED_BY_PROGRAM
@@ -19,16 +19,21 @@ ASYNCIO = ("vsync.client.aio", "LoopConnection"), ("vsync.replicas.async_diction
 
 
 def new_dictionary(
-    classes: tuple[tuple[str, str], ...], locks: Connection, name: str, on_change: object, permissions: int | None
+    classes: tuple[tuple[str, str], ...],
+    client: LockClient[Any],
+    name: str,
+    on_change: object,
+    permissions: int | None,
 ) -> Any:
-    """Return a dictionary that waits, reconnects and raises like the client that has the connection ``locks``."""
+    """Return a dictionary that waits, reconnects and raises like the client."""
+    locks = client._connection
     new_connection, kind = (getattr(late_import(module), key) for module, key in classes)
     target, session = locks.target, locks.session
     if target is None and session is not None and not session.closed:  # $VSYNC_URL may have changed since
         target = getattr(session.channel, "dialed_url", None)
     own = new_connection(target, locks.name, locks.reconnect)
     own.not_connected, own.forked_process, own.patience = locks.not_connected, locks.forked_process, locks.patience
-    locks.dictionaries[own] = None  # first: either ``close`` finds it, or this finds the client closed
+    locks.dictionaries[own] = client._loan  # first: either ``close`` finds it, or this finds the client closed
     if locks.closed:
         raise NotConnected(CLOSED_BY_PROGRAM)
     dictionary = kind(own, name, on_change=on_change, permissions=permissions)

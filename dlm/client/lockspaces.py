@@ -34,9 +34,10 @@ async def space(self: C, name: str, *, create: bool = True, no_quorum: WhenNoQuo
         ~dlm.NotConnected: The lockspace is new, and most disks have not stored it within five seconds.
     """
     view = copy.copy(self)
-    view._session = await self._attempt(
+    opened = await self._attempt(
         lambda session: session.open_space(name, create, no_quorum), waits=no_quorum == "wait"
     )
+    view._session = self._own_view(opened)
     view._space, view._create, view._root = name, create, False
     return view
 

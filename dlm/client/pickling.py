@@ -11,11 +11,12 @@ import os
 from collections.abc import Callable
 from typing import Any
 
+from dlm.client.session.loan import Loan
 from dlm.client.session.lock_client import LockClient
 from vsync.ipc.socket_channel import url_of
 
 #: The attributes of ``Client`` and ``AsyncClient`` that belong to the connection. All others are pickled.
-_OF_CONNECTION = ("_connection", "_connections", "_users", "_session")
+_OF_CONNECTION = ("_connection", "_connections", "_users", "_session", "_loan")
 
 _first_copies: dict[tuple[object, ...], LockClient[Any]] = {}  #: each lends its connection to the later ones
 
@@ -43,6 +44,7 @@ def restore(client: LockClient[Any], state: dict[str, Any], kind: Callable[..., 
     state = dict(state)
     if (arguments := state.pop("_arguments", None)) is not None:  # a subclass may have its own ``__getstate__``
         vars(client).update(vars(_first_copy(kind, arguments)))
+        client._loan = Loan() if client._connection.reconnect else None
     vars(client).update(state)
 
 
@@ -51,7 +53,4 @@ def _first_copy(kind: Callable[..., LockClient[Any]], arguments: dict[str, Any])
     if not new._connection.reconnect:  # it has only one session, whose end would affect all later tasks
         return new
     key = kind, os.getpid(), url_of(arguments["url"]), repr(arguments)  # ``keep=True`` equals ``keep=1``
-    first = _first_copies.setdefault(key, new)
-    if first._connection.closed:
-        first = _first_copies[key] = new
-    return first
+    return _first_copies.setdefault(key, new)

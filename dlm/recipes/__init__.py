@@ -128,8 +128,14 @@ class Recipes:
         """Return a decorator that holds a lock during each call of a function.
 
         The name of the lock is built from the arguments of the call. The call raises ``TypeError`` if a field has
-        no stable text, because it is a set or shows a memory address. It also raises the same exceptions as a
-        ``with`` block of :meth:`dlm.Client.lock`, including :exc:`~dlm.LockLost` when it finishes.
+        no stable text, because it is a set or a mutable dataclass, or shows a memory address. It also raises the
+        same exceptions as a ``with`` block of :meth:`dlm.Client.lock`, including :exc:`~dlm.LockLost` when it
+        finishes.
+
+        The lock is never held beyond the call. If the function returns a task or a future, of ``asyncio`` or of
+        ``concurrent.futures``, the call waits until that is done, and then returns it. If the function returns a
+        lazy iterator such as ``map``, a coroutine or a generator-based context manager, the call raises
+        ``TypeError``. Files and database cursors are accepted.
 
         Args:
             template: A ``str.format`` template whose fields refer to the function's parameters, such as

@@ -275,7 +275,7 @@ class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll], ForTasks):
         It belongs to the event loop that opens it. See :meth:`dlm.Client.dictionary` for the arguments.
         """
         unopened: AsyncReplicatedDict = dictionaries.new_dictionary(
-            dictionaries.ASYNCIO, self._connection, name, on_change, permissions
+            dictionaries.ASYNCIO, self, name, on_change, permissions
         )
         return unopened
 
@@ -337,8 +337,9 @@ class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll], ForTasks):
         in that lockspace, with the reason ``space_closed``.
 
         Closing a client twice is not an error. In a forked child, this method closes only the child's own sessions.
+        For an unpickled copy, see :meth:`dlm.Client.close`; it releases only locks of the running loop.
         """
-        if not self._root:
+        if not self._root or self._loan is not None:
             return await self._close()
         self._connection.close_dictionaries()
         await self._connections.close()

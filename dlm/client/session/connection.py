@@ -100,8 +100,8 @@ class Connection(LockDialer[Session]):
         #: What gets the report of each lock, in all those connections. While it is empty, no lock is timed.
         #: A callback's key is its id, and that of the log at DEBUG is ``None``.
         self.observers: dict[object, Callable[[LockReport], object]] = {}
-        #: The connections of its dictionaries, in all event loops.
-        self.dictionaries: weakref.WeakKeyDictionary[Any, None] = weakref.WeakKeyDictionary()
+        #: The connections of its dictionaries, in all event loops, each with the ``Loan`` of its client, if any.
+        self.dictionaries: weakref.WeakKeyDictionary[Any, object] = weakref.WeakKeyDictionary()
         self._new_driver = new_driver
         self._users: Callable[[], Users | None] = lambda: None
         self._reset()
@@ -193,10 +193,10 @@ class Connection(LockDialer[Session]):
     def _news(self, session: Session) -> None:
         self.keeper.news(session)
 
-    def close_dictionaries(self) -> None:
+    def close_dictionaries(self, loan: object = None) -> None:
         """The program closes the client. One that it only drops leaves its dictionaries open."""
         for reference in self.dictionaries.keyrefs():  # a copy, because other threads may add one
-            if (connection := reference()) is not None:
+            if (connection := reference()) is not None and loan in (None, self.dictionaries.get(connection)):
                 connection.close_soon()
 
     def reopen(self) -> None:

@@ -12,6 +12,7 @@ from dlm.client.session.connection import Connection
 from dlm.client.session.core.lock_record import Record
 from dlm.client.session.flows import Claims
 from dlm.client.session.handle import H
+from dlm.client.session.loan import Loan
 from dlm.client.session.owners.client_blocks import ClientBlocks
 from dlm.client.session.requests import LockRequest, WhenNoQuorum, acquire_plain, take_cached
 from dlm.client.session.session import Session
@@ -51,6 +52,7 @@ class LockClient(Generic[H]):
     _handle_class: type[H]
     _awaits_callbacks = True
     _root = True  #: closing it ends the connection; that is not so for a client that ``space`` returned
+    _loan: Loan | None = None  #: only for an unpickled copy that shares its connection
 
     def __init__(self, connection: Connection, space: str, create: bool) -> None:
         self._connection = connection
@@ -283,8 +285,11 @@ class LockClient(Generic[H]):
         connection = self._connection
         follows_restart = connection.expects_daemon() or (self._session is not None and connection.node_rejoins())
         choice = no_quorum if (self._create or follows_restart) and deadline.timeout != 0 else "fail"
-        self._session = await root.open_space(self._space, self._create, choice, deadline, waits)
+        self._session = self._own_view(await root.open_space(self._space, self._create, choice, deadline, waits))
         return self._session
+
+    def _own_view(self, session: Session) -> Session:
+        return session if self._loan is None else self._loan.view_of(session)
 
     def _expects_daemon(self, error: Exception, deadline: Deadline, waits: bool) -> bool:
         """True if a call of a client without a patience waits for the daemon."""
@@ -526,8 +531,16 @@ class LockClient(Generic[H]):
         ``space_closed``.
 
         Closing a client twice is not an error. In a forked child, this method closes only the child's own session.
+
+        An unpickled copy shares its session with other copies, so the session stays open, and the copy usable. It
+        closes only its own dictionaries, and releases only the locks that were acquired through it and have no
+        ``with`` block of their own.
         """
-        if self._root:
+        if self._loan is not None:
+            if self._root:
+                self._connection.close_dictionaries(self._loan)
+            await self._loan.release(self._connection, self._handle_class, None if self._root else self._space)
+        elif self._root:
             try:
                 await self._connection.close()
             finally:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections import defaultdict
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, cast
 
 from dlm.client.session.core import states
@@ -13,7 +14,7 @@ from dlm.client.session.core.lock_record import Record
 from dlm.client.session.core.states import BROKEN, DAEMON_GONE, FORKED, DropStep
 from dlm.client.session.keeping.keeper import Keeper
 from dlm.client.session.keeping.verdicts import UNATTENDED
-from dlm.client.session.owners.surroundings import ENCLOSING
+from dlm.client.session.owners.surroundings import ENCLOSING, ClientBlock
 from dlm.protocol.keep_secrets import SECRET_BYTES
 from dlm.types.names import name_text
 from vsync.flows.dialer import Dialer
@@ -27,7 +28,6 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger("dlm")
 _ABOUT_ONE_LOCK = frozenset({"blocking", "lost", "kept", "unkept"})  #: kinds of pushes
-_enclosing_blocks = ENCLOSING.get
 
 
 class _HandleNote(Note):
@@ -47,13 +47,14 @@ class _HandleNote(Note):
 class Session(BaseSession):
     """The channel calls ``_on_push`` and ``_on_close``."""
 
-    __slots__ = ("block_records", "closing", "connection", "observers")
+    __slots__ = ("block_records", "closing", "connection", "enclosing_blocks", "observers")
 
     keeper: Keeper
 
     def __init__(self, connection: Connection, channel: Channel) -> None:
         self.connection, self.watch = connection, connection.watch
         self.observers, self.block_records = connection.observers, connection.block_records  #: for the fast paths
+        self.enclosing_blocks: Callable[[], tuple[ClientBlock, ...]] = ENCLOSING.get  #: a ``Loan`` adds its own
         super().__init__(
             channel, self.watch.driver, connection.clock_us, connection.client_key, connection.changed,
             connection.keeper, connection.losses,
@@ -91,7 +92,7 @@ class Session(BaseSession):
         if UNATTENDED and record.name in UNATTENDED:
             self.keeper.verdicts.make_way(record, record.name)
         record.caller = self.caller()
-        blocks = record.blocks = _enclosing_blocks()
+        blocks = record.blocks = self.enclosing_blocks()
         if self.connection.keep is not None:
             record.keep = self.connection.keep
         note = record.handle = _HandleNote(handle, self.driver.later)

@@ -13,7 +13,9 @@ from datetime import timedelta
 import pytest
 
 import dlm
+import vsync
 from dlm.client import pickling
+from tests.in_loop import in_loop
 
 
 class ShopLocks(dlm.Client):
@@ -205,3 +207,64 @@ def test_a_bound_method_arrives_as_the_same_method(kind):
         for name, function in inspect.getmembers(type(each), inspect.isfunction):
             if not name.startswith("_") and inspect.ismethod(method := getattr(each, name)):
                 assert travelled(method).__func__ is method.__func__, function
+
+
+def as_it_is(locks):
+    return locks
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "reason"),
+    [
+        (as_it_is, as_it_is, "session_closed"),
+        (lambda locks: locks.space("shop"), as_it_is, "space_closed"),
+        (as_it_is, lambda locks: locks.space("shop"), "space_closed"),
+        (as_it_is, lambda locks: locks.space("default"), "space_closed"),
+    ],
+    ids=["client", "pickled view", "view of a copy", "default view of a copy"],
+)
+def test_closing_a_copy_releases_only_its_own_locks(client, before, after, reason):
+    rival, theirs = after(before(client)), after(travelled(before(client)))
+    with theirs.lock("in a block") as in_block, theirs.acquire("theirs") as held:
+        for _ in range(5):  # until the lock is cached
+            with closing(after(travelled(before(client)))) as mine:
+                own = mine.acquire("mine", timeout=30)
+            assert own.lost.reason == reason
+            assert held.valid
+            assert in_block.valid
+        assert rival.try_lock("theirs") is None
+        rival.acquire("mine", timeout=30).release()
+
+
+def test_closing_a_copy_ends_its_views_recipes_and_dictionaries(client):
+    mine, theirs = travelled(client), travelled(client)
+    own_entries, their_entries = mine.dictionary("d"), theirs.dictionary("d")
+    with mine.space("shop") as shop:
+        kept = mine.acquire("kept")
+        shop.close()
+    assert kept.valid
+    handles = kept, shop.acquire("x"), mine.acquire_all("y", "z"), mine.semaphore("s", 1).acquire()
+    term = mine.election("e").campaign()
+    mine.lock("reentrant", reentrant=True).acquire()
+    mine.close()
+    mine.close()
+    assert not any(held.valid for held in (*handles, term))
+    with client.all("kept", "y", "z", "reentrant", timeout=30), client.semaphore("s", 1, 30):
+        client.space("shop").acquire("x", timeout=30).release()
+        client.election("e").campaign(30).resign()
+    their_entries["key"] = 1
+    with pytest.raises(vsync.VsyncError):
+        own_entries["key"] = 2
+
+
+@in_loop
+async def test_closing_an_async_copy_releases_only_its_own_locks(dlm_cluster):
+    theirs = travelled(dlm.AsyncClient())
+    async with theirs.lock("in a block") as in_block, await theirs.acquire("theirs") as held:
+        for _ in range(5):
+            mine = travelled(dlm.AsyncClient())
+            own = await mine.acquire("mine", timeout=30)
+            await mine.close()
+            assert own.lost.reason == "session_closed"
+            assert held.valid
+            assert in_block.valid

@@ -56,7 +56,7 @@ class ClientBlocks:
         if self._has_strays and not self._open:
             self._forget_strays()
         reason = "session_closed" if self._space is None else "space_closed"
-        return _release_all(_handles_of(records, kind), reason, error)
+        return release_all(handles_of(records, kind), reason, error)
 
     def _ending_block(self) -> ClientBlock | None:
         """Return the caller's innermost block. Those of interleaved generators are not nested."""
@@ -78,7 +78,7 @@ class ClientBlocks:
         return self._key not in [each.key for each in record.blocks[record.blocks.index(block) + 1 :]]
 
 
-def _handles_of(records: Sequence[Record], kind: type[LockHandle]) -> list[AnyHandle]:
+def handles_of(records: Sequence[Record], kind: type[LockHandle]) -> list[AnyHandle]:
     """Return what the program would release: a term or a multi-lock rather than its locks."""
     owned, handles = set(records), dict[int, AnyHandle]()
     for record in records:
@@ -109,7 +109,7 @@ def _new_handle(record: Record, kind: type[LockHandle]) -> LockHandle | None:
     return held
 
 
-async def _release_all(handles: Sequence[AnyHandle], reason: str, error: BaseException | None) -> None:
+async def release_all(handles: Sequence[AnyHandle], reason: str, error: BaseException | None) -> None:
     """As in nested blocks, the first failure is the exception with which the others end."""
     failure: DLMError | None = None
     try:

@@ -68,7 +68,7 @@ def test_leaving_a_block_keeps_the_locks_of_a_thread_without_one(rival, elsewher
     assert later.valid
     theirs.close()
     assert not earlier.valid
-    assert mine.closed
+    assert mine.closed is (share is not unpickled)  # such a copy belongs to another task
 
 
 def test_a_block_on_a_busy_client_releases_only_what_it_has_left(rival, elsewhere):
