@@ -18,7 +18,7 @@ from dlm.client.session.with_blocks import Entry
 from dlm.recipes.lock_object import BlockingLock, LockObject, NamedLock
 from dlm.types.locks import Mode
 from dlm.types.names import name_text
-from vsync.flows.deadline import Deadline, Timeout, checked_timeout
+from vsync.flows.deadline import Deadline, Timeout
 from vsync.flows.flow import blocking
 
 G = TypeVar("G", bound=LockHandles[Any])
@@ -38,13 +38,7 @@ class Lock(NamedLock[Held], BlockingLock[Held]):
     holders = blocking(NamedLock._holders)
     contenders = blocking(NamedLock._contenders)
 
-    def _enter(self, claims: Claims) -> Held:
-        if self._acquirers is not None:
-            self._add_acquirer()
-        timeout = self.timeout
-        if timeout is not self._checked_timeout:
-            timeout = checked_timeout(timeout)
-        return self._take_in_thread(claims, timeout)
+    _enter = NamedLock._enter_in_thread
 
     def _exit_entry(self, entry: Entry, error: BaseException | None) -> None:
         held = entry.value

@@ -26,12 +26,18 @@ from vsync.helpers.cpython import work_item_of
 _probe: ContextVar[None] = ContextVar("dlm-acquirer-probe")
 
 
+class _Unknown:
+    """Stands for a job that nothing tells from the others. ``acquirer`` never returns this class."""
+
+
 class _Thread(threading.local):
     def __init__(self) -> None:
         self.is_in_pool = running_job() is not None  #: the search takes too long to repeat it in other threads
+        #: The thread or its job, so that a ``with`` block need not search for it. It is dead when the job is over.
+        self.caller: ref[Any] = ref(_Unknown())
 
 
-_thread = _Thread()
+this_thread = _Thread()
 
 
 def acquirer() -> object:
@@ -44,12 +50,21 @@ def acquirer() -> object:
         return None if task is running_loop() else task
     if (greenlet := spawned_greenlet()) is not None:
         return greenlet
-    if not _thread.is_in_pool or (job := running_job()) is None:
+    if not this_thread.is_in_pool or (job := running_job()) is None:
         return threading.current_thread()
     if (item := work_item_of(job)) is not None:
         return item
     context = context_of(_probe.set(None))
     return None if is_initial_context(context) else context
+
+
+def find_caller() -> ref[Any]:
+    """Return a reference to the result of ``acquirer``, and keep that of a thread or job in ``this_thread``."""
+    caller = acquirer()
+    reference = ref(_Unknown if caller is None else caller)
+    if running_task() is None and spawned_greenlet() is None:
+        this_thread.caller = reference
+    return reference
 
 
 class Acquirers:

@@ -20,8 +20,8 @@ class Portable(Copyable):
 
     def __getstate__(self) -> dict[str, Any]:
         state = dict(vars(self))
-        state.pop("_entries", None)  # the blocks that have been entered
-        state.pop("_acquirers", None)
+        for name in "_entries", "_acquirers", "_block_caller", "_has_acquire":  # they are about its callers
+            state.pop(name, None)
         if "_acquired" in state:
             state["_acquired"] = {}
         return state

@@ -244,4 +244,6 @@ def work_item_of(job: FrameType) -> object:
     frame = job.f_back
     while frame is not None and frame.f_code.co_qualname != "_WorkItem.run":
         frame = frame.f_back
-    return None if frame is None else frame.f_locals.get("self")
+    names = {} if frame is None else frame.f_locals
+    # Before Python 3.13, the frame keeps this copy of its variables. After an exception, that would be a cycle.
+    return names.pop("self", None) if type(names) is dict else names.get("self")

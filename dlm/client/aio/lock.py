@@ -67,11 +67,12 @@ class AsyncBlock(ForTasks, ABC, Generic[T]):
         entry = Entry()
         take_expectation(get_frame(1)).append(entry)
         try:
+            entry.caller = Caller()
             value = await self._enter(entry)
             guard = CancelOnLost(value) if self._cancels and isinstance(value, AsyncHandle) else None
             if guard is not None:
                 guard._start()
-            entry.value, entry.caller = (value, guard), Caller()
+            entry.value = value, guard
             vars(self).setdefault("_entries", []).append(entry)
             return value
         except BaseException:
@@ -166,8 +167,7 @@ class AsyncLockObject(LockObject[A], AsyncBlock[A]):
         return await self._locked()
 
     def _enter(self, claims: Claims) -> Flow[A]:
-        if self._acquirers is not None:
-            self._add_acquirer()
+        self._note_block(claims.caller.task)  # type: ignore[attr-defined]  # those of a block are an ``Entry``
         return self._take(claims, self.timeout)
 
 

@@ -7,6 +7,7 @@ import gc
 import inspect
 import pickle
 import threading
+import weakref
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import copy_context
 from unittest import mock
@@ -15,7 +16,6 @@ import pytest
 
 import dlm
 from dlm.recipes.acquirers import Acquirers
-from dlm.testing.clusters import MemoryCluster
 from tests.in_loop import in_loop
 
 ROUNDS = range(5)
@@ -27,21 +27,10 @@ KINDS = {
 each_kind = pytest.mark.parametrize("kind", KINDS.values(), ids=KINDS)
 
 
-@pytest.fixture(scope="module")
-def cluster():
-    with MemoryCluster(1) as started:
-        yield started
-
-
 @pytest.fixture
 def locks(cluster):
     with cluster.connect() as client:
         yield client
-
-
-@pytest.fixture
-def name(request):
-    return request.node.name[-50:]
 
 
 @pytest.fixture
@@ -101,16 +90,82 @@ def test_a_second_release_in_a_greenlet_spares_the_next_holder(locks, name, othe
     assert held.released
 
 
-def test_a_release_after_a_block_spares_the_next_holder(locks, name, other):
-    lock = locks.lock(name)
-    other(lambda: lock.acquire().release())
-    for _ in ROUNDS:
-        with lock:
-            pass
-        with other(lock.acquire) as held:
+def pass_through(lock):
+    with lock:
+        pass
+
+
+def release_after_a_block(new_lock, other):
+    for blocks_of_others in ROUNDS:
+        lock = new_lock()
+        for _ in ROUNDS:  # the first block precedes the object's first ``acquire``
+            pass_through(lock)
+            for _ in range(blocks_of_others):
+                other(pass_through, lock)
+            held = other(lock.acquire)
             with pytest.raises(dlm.NotHeld):
                 lock.release()
             assert held.valid
+            other(lock.release)
+
+
+@each_kind
+def test_a_release_after_a_block_spares_the_next_holder(locks, name, other, kind):
+    release_after_a_block(lambda: kind(locks, name), other)
+
+
+@each_kind
+def test_a_release_after_a_block_in_one_job_spares_the_next_holder(locks, name, other, kind):
+    with ThreadPoolExecutor(1) as pool:
+        for _ in range(2):
+            pool.submit(release_after_a_block, lambda: kind(locks, name), other).result()
+
+
+def test_a_release_after_a_block_in_one_job_of_anyio_spares_the_next_holder(locks, name, other):
+    anyio = pytest.importorskip("anyio")
+
+    async def main():
+        for _ in range(2):
+            await anyio.to_thread.run_sync(release_after_a_block, lambda: locks.lock(name), other)
+
+    anyio.run(main)
+
+
+def test_a_release_after_a_failed_block_spares_the_holder(locks, name, other):
+    for _ in ROUNDS:
+        lock = locks.lock(name, timeout=0)
+        with locks.lock(name), pytest.raises((dlm.LockTimeout, dlm.Deadlock)):
+            pass_through(lock)
+        with other(lock.acquire, True, 30) as held:
+            with pytest.raises(dlm.NotHeld):
+                lock.release()
+            assert held.valid
+
+
+def test_the_block_of_an_earlier_job_does_not_count(locks, name, other):
+    for _ in ROUNDS:
+        lock = locks.lock(name)
+        other(pass_through, lock)
+        held = lock.acquire()
+        other(lock.release)
+        assert held.released
+
+
+def test_a_failed_job_needs_no_garbage_collection(locks, name):
+    def job(_):
+        locks.lock(name).acquire().release()
+        raise ZeroDivisionError
+
+    argument = threading.Event()
+    reference = weakref.ref(argument)
+    gc.disable()
+    try:
+        with ThreadPoolExecutor(1) as pool:
+            assert isinstance(pool.submit(job, argument).exception(), ZeroDivisionError)
+        del argument
+        assert reference() is None
+    finally:
+        gc.enable()
 
 
 def test_a_failure_counts_although_the_caller_has_acquired_another_lock_since(locks, name, other):
@@ -197,6 +252,23 @@ async def test_a_second_release_of_a_task_spares_the_next_holder(cluster, name, 
             await lock.release()
             assert held.released
             async with held_by_another_task(lock, way):
+                with pytest.raises(dlm.NotHeld):
+                    await lock.release()
+
+
+@each_kind
+@in_loop
+async def test_a_release_after_the_block_of_a_task_spares_the_next_holder(cluster, name, kind):
+    async def pass_through(lock):
+        async with lock:
+            pass
+
+    async with cluster.async_client() as client:
+        for blocks_of_others in ROUNDS:
+            await pass_through(lock := kind(client, name))
+            for _ in range(blocks_of_others):
+                await asyncio.create_task(pass_through(lock))
+            async with held_by_another_task(lock, asyncio.create_task):
                 with pytest.raises(dlm.NotHeld):
                     await lock.release()
 

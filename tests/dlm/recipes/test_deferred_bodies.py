@@ -14,17 +14,10 @@ from concurrent.futures import Future, ThreadPoolExecutor
 
 import pytest
 
-from dlm.testing.clusters import MemoryCluster
 from tests.in_loop import in_loop
 
 YEAR = 366 * 86_400
 seen = []  #: for each body that has run, whether the lock was held
-
-
-@pytest.fixture(scope="module")
-def cluster():
-    with MemoryCluster(1) as started:
-        yield started
 
 
 @pytest.fixture

@@ -5,13 +5,6 @@ import asyncio
 import pytest
 
 import dlm
-from dlm.testing.clusters import MemoryCluster
-
-
-@pytest.fixture(scope="module")
-def cluster():
-    with MemoryCluster(1) as started:
-        yield started
 
 
 def test_an_inner_release_of_the_handle_spares_the_outer_block(cluster):
