@@ -30,8 +30,13 @@ class _Unknown:
     """Stands for a job that nothing tells from the others. ``acquirer`` never returns this class."""
 
 
+class _ThreadIdentity:
+    """Stands for one thread. ``threading.current_thread`` would leak an entry for a thread of ``_thread``."""
+
+
 class _Thread(threading.local):
     def __init__(self) -> None:
+        self.identity = _ThreadIdentity()
         self.is_in_pool = running_job() is not None  #: the search takes too long to repeat it in other threads
         #: The thread or its job, so that a ``with`` block need not search for it. It is dead when the job is over.
         self.caller: ref[Any] = ref(_Unknown())
@@ -41,7 +46,7 @@ this_thread = _Thread()
 
 
 def acquirer() -> object:
-    """Return the running task, greenlet, job or thread.
+    """Return the running task, greenlet or job, or the identity of the thread.
 
     Return ``None`` if nothing tells this call from unrelated ones: in a callback of an event loop, and in the jobs
     of a pool that has neither an object nor a context for each.
@@ -51,7 +56,7 @@ def acquirer() -> object:
     if (greenlet := spawned_greenlet()) is not None:
         return greenlet
     if not this_thread.is_in_pool or (job := running_job()) is None:
-        return threading.current_thread()
+        return this_thread.identity
     if (item := work_item_of(job)) is not None:
         return item
     context = context_of(_probe.set(None))
