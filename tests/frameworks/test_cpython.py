@@ -52,6 +52,7 @@ NOT_APPLICABLE = {
     },
     asyncio_tests.LockTests: {
         "test_repr": REPR,
+        "test_acquire": "a task that has released its own acquisition releases for others, which raises NotHeld",
         "test_lock_doesnt_accept_loop_parameter": "it is about the constructors of asyncio's classes",
         "test_cancel_race": "it looks at a future in asyncio's private queue",
         "test_cancel_release_race": "it wants the next grant within one turn of the loop; here that is a message",
