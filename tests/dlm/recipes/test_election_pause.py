@@ -5,19 +5,12 @@ import asyncio
 import pytest
 
 import dlm
-from dlm.testing.clusters import MemoryCluster
 from tests.dlm.client.fakes import InThread
 from tests.waiting import until
 from vsync.flows.deadline import CLOCK
 
 LONG_S = 30
 both = pytest.mark.parametrize("kind", [dlm.Client, dlm.AsyncClient])
-
-
-@pytest.fixture(scope="module")
-def cluster():
-    with MemoryCluster(1) as cluster:
-        yield cluster
 
 
 class Candidate:

@@ -19,7 +19,6 @@ from dlm.client.session import flows
 from dlm.monitoring import one_lock
 from dlm.protocol.arguments import SMALL_VALUE
 from dlm.recipes import by_name
-from dlm.testing.clusters import MemoryCluster
 
 DAY, HOUR = timedelta(days=1), timedelta(hours=1)
 BERLIN, NEW_YORK, TOKYO = "Europe/Berlin", "America/New_York", "Asia/Tokyo"
@@ -27,12 +26,6 @@ BERLIN, NEW_YORK, TOKYO = "Europe/Berlin", "America/New_York", "Asia/Tokyo"
 
 def at(zone, text):
     return datetime.fromisoformat(f"2027-{text}").replace(tzinfo=ZoneInfo(zone))
-
-
-@pytest.fixture(scope="module")
-def cluster():
-    with MemoryCluster(1) as started:
-        yield started
 
 
 @pytest.fixture
