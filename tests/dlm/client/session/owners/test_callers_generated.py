@@ -84,7 +84,7 @@ def test_it_finds_a_task_that_reenters_the_lock_of_another(node):
 @fails_with(reverted(LockObject._due, "lost[0] if lost", "notes[-1] if lost"))
 def test_it_finds_the_release_of_a_broken_lock_that_frees_the_next_holder(node):
     lock = "a = resource('a', 'lock', is_async=False, is_shared=True)\n\n"
-    search(node, lock, "to_thread(hold0.lock.acquire)", programs=30, rule="foreign release")
+    search(node, lock, "'acquire elsewhere'", programs=45, rule="foreign release")
 
 
 @fails_with(reverted(LockObject._due, "[] if self._is_acquirer(me) else notes", "notes"))
