@@ -6,14 +6,17 @@ Members that see the same two views one after the other have delivered the same 
 from __future__ import annotations
 
 import contextlib
+from collections.abc import Callable
 from typing import Self
 
 from vsync.client.events import Message, View
 from vsync.client.inbox import Ended
 from vsync.client.membership import Membership, Order, checked_message, translated
+from vsync.client.unsent import send_at_exit
 from vsync.errors import RequestFailed, VsyncError
 from vsync.flows.server_exit import call_unless_exiting
 from vsync.helpers.timeouts import seconds_to_wait
+from vsync.ipc.channel import Channel
 
 
 class Group(Membership):
@@ -30,6 +33,10 @@ class Group(Membership):
     and then gets :exc:`~vsync.RequestFailed` with the code ``slow``. Call ``leave()`` before you join again.
     """
 
+    def __init__(self, channel: Channel, name: str, left: Callable[[Membership], None]) -> None:
+        super().__init__(channel, name, left)
+        send_at_exit(self)
+
     def send(
         self, data: bytes, *, order: Order = "agreed", wait: bool = False, timeout: float | None = None
     ) -> None:
@@ -38,7 +45,8 @@ class Group(Membership):
         By default, the call returns as soon as the message is queued for the node, and blocks only while the send
         buffer is full. A queued message can still be lost if this program or its node fails, and an exception may
         have been caused by an earlier message. If a signal handler raises an exception during the call, the message
-        is sent either completely or not at all.
+        is sent either completely or not at all. A program that exits normally waits up to 10 seconds until the node
+        has accepted the queued messages, and otherwise logs an error.
 
         Args:
             data: The message, up to 1 MiB.
