@@ -91,10 +91,17 @@ class _ExitNote(Note):
             self.open.discard(self)
 
 
-class _Thread(threading.local):
+class _Notes:
+    """Those of one thread. Its attributes are faster than those of a ``threading.local``."""
+
     def __init__(self) -> None:
         self.fresh: _ExitNote | None = None  #: of the block that is about to be entered
         self.open: set[_ExitNote] = set()
+
+
+class _Thread(threading.local):
+    def __init__(self) -> None:
+        self.notes = _Notes()
         self.expectation: tuple[tuple[int, CodeType], list[Entry]] | None = None
 
 
@@ -103,14 +110,14 @@ _thread = _Thread()
 
 def sweep_blocks() -> None:
     """Abandon what interrupted blocks of this thread have left. Its next request may be before the janitor."""
-    for note in _thread.open.copy():
+    for note in _thread.notes.open.copy():
         if note() is None:
             note.sweep()
 
 
 def enclosing_owners() -> list[Owner | None]:
     """Return the owners of the ``with`` blocks on the caller's stack. A suspended generator is not on it."""
-    notes = [note for note in _thread.open.copy() if note() is not None]
+    notes = [note for note in _thread.notes.open.copy() if note() is not None]
     frame, stack = get_frame(1) if notes else None, set()
     while frame is not None:
         stack.add(id(frame))
@@ -131,7 +138,7 @@ class _Exit:
         note = _ExitNote(sentinel, janitor.later)
         note.entry, note.place = None, (id(block), id(frame))
         notes.append(note)
-        _thread.fresh = note
+        _thread.notes.fresh = note
         return sentinel
 
 
@@ -158,11 +165,11 @@ class Block(ForThreads, ABC, Generic[T]):
         self._exit(entry.value, error)
 
     def __enter__(self) -> T:
-        entry, note = Entry(), _thread.fresh
-        _thread.fresh = None
+        entry, notes = Entry(), _thread.notes
+        note, notes.fresh = notes.fresh, None
         try:
             if note is not None and note.place == (id(self), id(get_frame(1))) and note() is not None:
-                note.open = _thread.open
+                note.open = notes.open
                 note.entry = entry
                 note.open.add(note)
                 value = entry.value = self._enter(entry)
