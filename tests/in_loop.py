@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import math
 import time
 from collections.abc import Callable, Coroutine
 from typing import Any, ParamSpec
@@ -20,6 +21,8 @@ def in_loop(test: Callable[P, Coroutine[Any, Any, None]]) -> Callable[P, None]:
     @functools.wraps(test)
     def run(*args: P.args, **kwargs: P.kwargs) -> None:
         async def limited() -> None:
+            # Debug mode also logs slow steps, which would fail tests of the log on a busy machine.
+            asyncio.get_running_loop().slow_callback_duration = math.inf
             async with asyncio.timeout(LIMIT_S):
                 await test(*args, **kwargs)
 
