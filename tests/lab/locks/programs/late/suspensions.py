@@ -218,6 +218,8 @@ class SuspensionRules(Plugin):
         """A conversion whose reply the holder has not read may have given the lock another mode in the table."""
         own = {(session, belief.held._serial) for session in belief.program.sessions}
         requests = self._requests.since(belief.name, since)
+        if (semaphore := belief.name.rpartition(b"/")[0]).endswith(b"/permits"):  # its requests ask for any permit
+            requests += self._requests.since(semaphore, since)
         conversions = [each for each in self._requests.since(belief.name, belief.since) if each.lock in own]
         modes = {belief.mode, *(each.mode for each in conversions[-2:] if len(conversions) > 1)}
         return any(yields(mode, each.mode) for each in requests if each.lock not in own for mode in modes)
