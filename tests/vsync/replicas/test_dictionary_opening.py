@@ -81,3 +81,16 @@ def test_keys_beyond_the_limits(nodes, name):
                 call()
             assert error.value.args == (long,)
             assert len(f"{error.value} {error.value!r}") < 300
+
+
+def test_a_task_is_refused_a_key_or_an_update_beyond_the_limits(nodes, name):
+    async def in_task():
+        async with vsync.AsyncReplicatedDict(nodes[1], name) as shared:
+            for write in (shared.set, lambda *pair: shared.update([pair])):
+                with pytest.raises(TypeError, match="64 bits"):
+                    await write(2**70, 1)
+            with pytest.raises(vsync.MessageTooLarge):  # encoding the last value would raise TypeError
+                await shared.update({1: bytes(600_000), 2: bytes(600_000), 3: object()})
+            assert await shared.copy() == {}
+
+    asyncio.run(in_task())
