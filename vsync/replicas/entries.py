@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import enum
 import hashlib
+from collections import deque
 from collections.abc import Callable, Iterable, Iterator, KeysView, Mapping
 from io import BytesIO
+from itertools import chain
 from typing import Any
 
 import msgpack
@@ -127,13 +129,9 @@ class Entries:
             raise ValueError("unknown kind of write")
         new = dict(msgpack.Unpacker(BytesIO(write[len(_UPDATE) :])))
         old = {key: self._packed.get(key) for key in new} if self.on_change is not None else {}
-        if deleted := [key for key, packed in new.items() if packed is None]:
-            merged = self._packed | new
-            for key in deleted:
-                del merged[key]
-            self._packed = merged
-        else:
-            self._packed.update(new)
+        deleted = [key for key, packed in new.items() if packed is None]
+        # The builtins call each other, so no other thread and no signal handler runs between these changes.
+        deque(chain(map(self._packed.update, [new]), map(self._packed.pop, deleted)), maxlen=0)
         for key, packed in old.items():
             self._tell(key, packed, new[key])
 
