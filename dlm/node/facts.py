@@ -162,7 +162,8 @@ class Storing:
         is_current = facts.unwritten == {} and store.stamp is not None and store.stamp.view == table.ring
         if not is_current and not store.is_writing:
             changed, facts.unwritten = facts.unwritten, {}
-            store.write(Stamp(table.ring, table.applied, store.view is not None), facts.rows, changed)
+            changes = None if changed is None else {key: facts.rows.get(key) for key in changed}
+            store.write(Stamp(table.ring, table.applied, store.view is not None), facts.rows, changes)
 
     def _confirm(self, facts: Facts) -> None:
         """A provisional table confirms nothing: an older one may replace it, without what only one disk had."""

@@ -18,7 +18,9 @@ from vsync.core.core import Core, Reply
 from vsync.service import Credentials
 from vsync.services.states import messages
 from vsync.services.states.catalog import TAIL_BYTES, Catalog
+from vsync.services.states.excerpts import Excerpt, Frozen, digest_of
 from vsync.services.states.messages import NOWHERE, Message
+from vsync.services.states.transfer import EXCERPT, INDEX, ROWS
 from vsync.store.blocks import ReadBlock
 from vsync.store.copies import Copy
 from vsync.store.store import WriteRows
@@ -194,6 +196,10 @@ class StateMessages(Target):
         return is_sound(core)
 
 
+def part_of(key, whole):
+    return Part(key, zlib.crc32(whole), len(whole), 0, len(whole), whole)
+
+
 class StateFrames(Target):
     """A frame of node 2 reaches a node that has the states, and one that is fetching them."""
 
@@ -210,11 +216,12 @@ class StateFrames(Target):
         self.cores = frozen((cluster.cores[1], cluster.cores[3]))
         self.rows = packb((1, sorted(donor.states.log.copy.rows().items())))
         key = donor.states.log.catalog.block_keys()[0]
-        bodies = Question(1), Answer(1, 1), Fetch(b"", 0, 1), Fetch(key, 0, 0), self.part(self.rows)
+        snapshot = Frozen(donor.states.log.catalog, 1)
+        list(snapshot.make_index())
+        self.index, self.excerpt = snapshot.index[0], Excerpt.of(donor.states.log.catalog, "d").encode()
+        fetches = [Fetch(each, 0, 1) for each in (ROWS, INDEX, EXCERPT + digest_of(self.excerpt), key)]
+        bodies = Question(1), Answer(1, 1), *fetches, part_of(INDEX, self.index)
         self.seeds = [encode_state_frame(self.header, self.view, body)[HEADER_SIZE:] for body in bodies]
-
-    def part(self, rows):
-        return Part(b"", zlib.crc32(rows), len(rows), 0, len(rows), rows)
 
     def take(self, data):
         cores = pickle.loads(self.cores)
@@ -224,14 +231,23 @@ class StateFrames(Target):
 
 
 class StateCatalogs(Target):
-    """A case is the rows that a node fetches, which get a right checksum."""
+    """A case is something that a node fetches, which gets a right checksum: all rows, an index or an excerpt."""
 
     inputs = 40_000
 
     def prepare(self):
-        self.frames = StateFrames(self.folder)
-        self.seeds = [self.frames.rows]
+        self.frames = frames = StateFrames(self.folder)
+        self.seeds = [frames.rows, frames.index, frames.excerpt]
 
     def take(self, data):
+        index = packb((1, (None, None), [("d", digest_of(data), len(data))]))
+        excerpt = [part_of(INDEX, index), part_of(EXCERPT + digest_of(data), data)]
+        return any([self.is_taken(parts) for parts in ([part_of(ROWS, data)], [part_of(INDEX, data)], excerpt)])  # noqa: C419
+
+    def is_taken(self, parts):
         frames = self.frames
-        return frames.take(encode_state_frame(frames.header, frames.view, frames.part(data))[HEADER_SIZE:])
+        _, core = pickle.loads(frames.cores)
+        core.states.log.fetcher.fetch(parts[0].key, 1, core.now)
+        for part in parts:
+            core.receive(encode_state_frame(frames.header, frames.view, part), core.now)
+        return is_sound(core)

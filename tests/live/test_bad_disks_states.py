@@ -18,7 +18,7 @@ from tests.waiting import until
 from vsync.client.probe import probe
 from vsync.client.readiness import why_not_ready
 from vsync.monitoring.health import findings
-from vsync.services.states.log import UNWRITTEN_BYTES
+from vsync.services.states.own_copy import UNWRITTEN_BYTES
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 

@@ -131,8 +131,8 @@ class _Read:
 
 def _take(host: NodeHost, states: StateService, store: Store) -> _Taken:
     view, copy = host.view, states.log.copy
-    rows, stamp = (copy.rows(), copy.stamp) if store is states.store else (store.rows, store.stamp)
-    last_loss = copy.catalog.whole_since
+    rows, stamp = (copy.copied_rows(), copy.stamp) if store is states.store else (dict(store.rows), store.stamp)
+    last_loss = copy.lineage.ring
     if view is not None and has_guarantee(view):  # otherwise every view counts as a loss
         last_loss = max(last_loss, store.last_loss)
     if view is not None and view.primary:
@@ -140,7 +140,7 @@ def _take(host: NodeHost, states: StateService, store: Store) -> _Taken:
     else:
         record = host.engine.record
         cluster, ring = f"{host.config.cluster}/{record.cluster_id:x}", record.last_primary.seq
-    return dict(rows), {"obstacle": "", "stamp": stamp, "cluster": cluster, "ring": ring, "last_loss": last_loss}
+    return rows, {"obstacle": "", "stamp": stamp, "cluster": cluster, "ring": ring, "last_loss": last_loss}
 
 
 def _current_facts(host: NodeHost, name: object) -> dict[bytes, bytes]:

@@ -5,7 +5,7 @@ write it long before the rows that name it. A copy is thus replaced without ever
 
 Invariants: a block that the service needs is ``missing``, or ``unwritten``, or has been handed to the disk. Rows
 that name a missing block are not written. A ``damaged`` one was handed to the disk, but cannot be read there.
-It is also ``absent``.
+It is also ``absent``. No call takes a step for each block that has not changed, because there may be a million.
 """
 
 from __future__ import annotations
@@ -51,9 +51,14 @@ class ReadBlock:
 
 
 class Blocks:
-    """``read`` asks the disk for a block. Without it there is no disk, and all blocks stay in memory."""
+    """``read`` asks the disk for a block. Without it there is no disk, and all blocks stay in memory.
 
-    def __init__(self, on_disk: Iterable[bytes], read: Callable[[bytes], None] | None) -> None:
+    ``is_stored`` says whether the rows of the last write name a block. At first the service needs none.
+    """
+
+    def __init__(
+        self, on_disk: Collection[bytes], read: Callable[[bytes], None] | None, is_stored: Callable[[bytes], bool]
+    ) -> None:
         self.missing: OrderedDict[bytes, None] = OrderedDict()
         self.damaged: OrderedDict[bytes, None] = OrderedDict()
         #: The rows on the disk name these, and the disk lacks them, although they may have been fetched by now.
@@ -64,10 +69,12 @@ class Blocks:
         self.unwritten: dict[bytes, bytes] = {}
         self.unwritten_bytes = 0
         self.room = PLENTY  #: bytes beyond the reserve, as last measured. It can be negative
-        self._read = read
+        self._read, self._is_stored = read, is_stored
         self._is_stalled = False  # a read is overdue
         self._on_disk = set(on_disk)
-        self._unneeded: set[bytes] = set()  # on the disk
+        # On the disk, but the service does not need them. The rows on the disk still name the superseded ones.
+        self._unneeded: dict[bytes, None] = dict.fromkeys(on_disk)
+        self._superseded: dict[bytes, None] = {}
         self._writing: dict[bytes, bytes] = {}
         self._mended: set[bytes] = set()  # no longer absent after the write that is under way
         self._cache: OrderedDict[bytes, bytes] = OrderedDict()
@@ -78,18 +85,25 @@ class Blocks:
 
     # -- what the service needs
 
-    def need(self, keys: Collection[bytes], are_stored: bool) -> None:
-        """The service has changed to other rows. ``are_stored``: they are those that the disk has."""
-        needed = set(keys)
-        for key in [key for key in self.unwritten if key not in needed]:
-            self._take_unwritten(key)
-        lacking = [key for key in keys if key not in self.unwritten and not self._is_readable(key)]
-        self.missing, self.damaged, self.wanted = OrderedDict(), OrderedDict(), OrderedDict()
-        self._uncollected.clear()
-        self._on_disk.difference_update(lacking)
-        (self.damaged if are_stored else self.missing).update(dict.fromkeys(lacking))
-        self.absent.update(self.damaged)
-        self._unneeded = self._on_disk - needed
+    def need(self, key: bytes) -> None:
+        """The service needs a block, and does not have its data."""
+        self._unneeded.pop(key, None)
+        self._superseded.pop(key, None)
+        if key not in self.unwritten and not self._is_readable(key):
+            self._on_disk.discard(key)
+            self.damaged.pop(key, None)
+            self.missing[key] = None
+
+    def are_stored(self) -> None:
+        """The service has the rows of the disk, so a block that it lacks was lost there."""
+        self.damaged.update(self.missing)
+        self.absent.update(self.missing)
+        self.missing.clear()
+
+    def lost(self) -> list[bytes]:
+        """Return the blocks that would be ``damaged`` if the service had the rows of the disk."""
+        absent = (key for key in self.absent if key not in self.unwritten and not self._is_readable(key))
+        return list(filter(self._is_stored, absent))
 
     def _is_readable(self, key: bytes) -> bool:
         """A corrupt block stays ``absent``, but not ``damaged``, while the service has other rows."""
@@ -111,7 +125,7 @@ class Blocks:
         if key in self.unwritten:
             self._take_unwritten(key)
         if key in self._on_disk:
-            self._unneeded.add(key)
+            (self._superseded if self._is_stored(key) else self._unneeded)[key] = None
 
     def lacks(self, key: bytes) -> bool:
         """True if the block has to come from another member."""
@@ -129,32 +143,36 @@ class Blocks:
     # -- the disk
 
     def take_changes(
-        self, is_stored: Callable[[bytes], bool], only_removals: bool = False
+        self, is_named: Callable[[bytes], bool] | None, only_removals: bool = False
     ) -> dict[bytes, bytes | None] | None:
         """Return what a write must do to the blocks, or ``None`` if the disk has no room for that.
 
-        ``is_stored`` says whether the rows of that write name a block. ``only_removals``: the members admit nothing
-        else, so the blocks may use the reserve. A node that catches up may not, because it would use all of it.
+        ``is_named`` says whether the rows of that write name a block; it is ``None`` for a write without rows.
+        ``only_removals``: the members admit nothing else, so the blocks may use the reserve. A node that catches up
+        may not, because it would use all of it.
         """
-        if not self.unwritten and not self._unneeded and not self.absent:
+        if not (self.unwritten or self._unneeded or self._superseded or self.absent):
             return {}
-        unneeded = sorted(key for key in self._unneeded if not is_stored(key))
+        unneeded = self._unneeded | self._superseded if is_named else self._unneeded
         room = self.room
         if only_removals and not self.missing:  # a write takes its size twice: in SQLite's log, and in the database
             room = max(room, (room + RESERVE_BYTES - LAST_BYTES) // 2)
-        if self.unwritten_bytes > max(room, 0) + sum(map(size_of, unneeded)):
+        if (excess := self.unwritten_bytes - max(room, 0)) > 0 and excess > sum(map(size_of, unneeded)):
             return None
+        is_stored = is_named or self._is_stored
         self._mended = {key for key in self.absent if key in self.unwritten or not is_stored(key)}
-        self._unneeded.difference_update(unneeded)
+        self._unneeded, self._superseded = {}, {} if is_named else self._superseded
         self._on_disk.difference_update(unneeded)
         self._on_disk.update(self.unwritten)
-        for key in unneeded:
-            self._cached_bytes -= len(self._cache.pop(key, b""))
+        for key in self._cache.keys() & unneeded.keys():
+            self._cached_bytes -= len(self._cache.pop(key))
         self._writing, self.unwritten, self.unwritten_bytes = self.unwritten, {}, 0
-        return {**dict.fromkeys(unneeded), **self._writing}
+        return {**unneeded, **self._writing}
 
     def written(self) -> None:
         """The last write has finished."""
+        if not self._writing and not self._mended:
+            return
         writing, self._writing = self._writing, {}
         self.absent -= self._mended.difference(self.damaged)  # later rows will name these
         self._mended.clear()
@@ -165,9 +183,11 @@ class Blocks:
         """The disk no longer has these blocks, except for those that the write in progress brings."""
         lost = sorted(self._on_disk.intersection(keys) - self._writing.keys())
         self.damaged.update(dict.fromkeys(key for key in lost if self._is_needed_on_disk(key)))
-        self.absent.update(self.damaged)
+        self.absent.update(self.damaged, filter(self._is_stored, lost))
         self._on_disk.difference_update(lost)
-        self._unneeded.difference_update(lost)
+        for key in lost:
+            self._unneeded.pop(key, None)
+            self._superseded.pop(key, None)
 
     def get(self, key: bytes, done: Callable[[bytes | None], None]) -> None:
         """Call ``done`` with a block, now or later, or with ``None`` if this node does not have it."""
@@ -225,7 +245,7 @@ class Blocks:
 
     def _is_needed_on_disk(self, key: bytes) -> bool:
         is_elsewhere = key in self.unwritten or key in self._writing or key in self.missing
-        return key in self._on_disk and key not in self._unneeded and not is_elsewhere
+        return key in self._on_disk and not (key in self._unneeded or key in self._superseded or is_elsewhere)
 
     def _remember(self, key: bytes, data: bytes) -> None:
         if (since := self.wanted.pop(key, None)) is not None:

@@ -20,7 +20,9 @@ from vsync.replicas.entries import Entries
 from vsync.runtime.storage.reserve import Reserve
 from vsync.services.states import limits, service
 from vsync.services.states.catalog import LIMITS, Catalog
-from vsync.services.states.log import Log, OwnCopy, start_of
+from vsync.services.states.log import Log
+from vsync.services.states.own_copy import OwnCopy
+from vsync.services.states.start import start_of
 from vsync.store import copies, lineage
 from vsync.store.blocks import RESERVE_BYTES
 from vsync.types.views import QuorumConfig
@@ -347,7 +349,7 @@ def test_only_the_first_change_of_limits_needs_all_nodes(begin):
 
 @fails_with(
     reverted(Log._continue_in, "older_members(view, SETS_LIMITS)", "False"),
-    reverted(OwnCopy._return_to_disk, "not self.catalog.limits.belongs_to(self.stamp)", "False"),
+    reverted(OwnCopy._has_rows_of_disk, "not self.catalog.limits.belongs_to(self.stamp)", "False"),
 )
 def test_no_node_has_the_limits_after_a_downgrade_and_another_upgrade(begin):
     operator, a, _, c = begin()
@@ -423,7 +425,7 @@ def test_a_node_with_a_bad_disk_fetches_the_blocks_that_its_programs_need(begin,
 
 
 def test_a_node_keeps_fetched_blocks_that_exceed_its_bound_for_unwritten_ones(begin):
-    operator, a, _, c = begin({**BLOCKS, "vsync.services.states.log.UNWRITTEN_BYTES": 0})
+    operator, a, _, c = begin({**BLOCKS, "vsync.services.states.own_copy.UNWRITTEN_BYTES": 0})
     operator.kill([c])
     assert outcome(operator, a, "write") == "ok"
     c.start()
@@ -538,7 +540,7 @@ def test_nodes_that_return_after_a_recovery_keep_their_copies(begin):
     assert [[file.copy.stamp for file in host.set_aside] for host in (a, b, c)] == [[], *before]
 
 
-@fails_with(reverted(Log._take_rows, "continuing_lineage(view) is None", "False"))
+@fails_with(reverted(Log._has_rows, "continuing_lineage(view) is None", "False"))
 def test_a_node_keeps_its_copy_if_a_node_of_the_last_release_has_recovered(begin):
     operator, a, b, _ = begin()
     a.former = True

@@ -14,7 +14,7 @@ from tests.lab.ring.states.world import World
 from vsync.client.membership import Membership
 from vsync.ipc.reply import Reply
 from vsync.services.states.catalog import TAIL_BYTES
-from vsync.services.states.transfer import Fetcher, serve
+from vsync.services.states.transfer import ROWS, Fetcher, serve
 from vsync.store.blocks import Blocks, key_of
 
 NAME, UPLOAD = "raw", b"upload"
@@ -92,7 +92,7 @@ def test_rows_arrive_although_frames_are_lost_and_the_donors_have_different_ones
     rows = {node: bytes([node]) * 100_000 for node in (1, 2, 3)}
     requests, parts, now, whole, count = [], [], 0, None, 0
     fetcher = Fetcher(rows, lambda to, frame: requests.append((*to, frame)))
-    fetcher.fetch_rows(1, now)
+    fetcher.fetch(ROWS, 1, now)
     while whole is None and count < 2000:
         if not requests:
             fetcher.fire(now := fetcher.due)
@@ -108,8 +108,7 @@ def test_rows_arrive_although_frames_are_lost_and_the_donors_have_different_ones
 
 def test_blocks_that_were_fetched_in_vain_are_lost_with_a_corrupt_file():
     key = key_of((1, 1, 2), b"data")
-    blocks = Blocks([key], lambda _: None)
-    blocks.need([], are_stored=True)
+    blocks = Blocks([key], lambda _: None, lambda _: False)
     blocks.lose([key])
-    blocks.need([key], are_stored=False)
+    blocks.need(key)
     assert list(blocks.missing) == [key]

@@ -32,7 +32,7 @@ class Node:
             self.nodes[number - 1].store.receive(self.me, report)
 
     def stores(self, position, view=PRESENT):
-        self.store.write(Stamp(view, position), {}, ())
+        self.store.write(Stamp(view, position), {}, {})
         self.store.written("")
 
 
@@ -57,7 +57,7 @@ def test_a_quorum_confirms_what_all_of_it_has_stored(nodes):
 def test_nothing_is_reported_before_the_disk_has_it(nodes):
     a, b, _ = nodes
     a.stores(5)
-    b.store.write(Stamp(PRESENT, 5), {}, ())
+    b.store.write(Stamp(PRESENT, 5), {}, {})
     b.store.written("database or disk is full")
     a.store.expect(5)
     a.store.ask()
@@ -83,7 +83,7 @@ def test_a_write_has_only_the_changes_and_is_not_affected_by_later_ones(nodes):
     a.store.write(Stamp(PRESENT, 1), rows, None)
     del rows[b"x"]
     a.store.written("")
-    a.store.write(Stamp(PRESENT, 2), rows, [b"x"])
+    a.store.write(Stamp(PRESENT, 2), rows, {b"x": rows.get(b"x")})
     assert [(w.rows, w.is_whole) for w in a.writes] == [({b"x": b"1", b"y": b"2"}, True), ({b"x": None}, False)]
 
 
@@ -116,7 +116,7 @@ def test_a_lost_report_is_requested_again_until_the_change_is_confirmed(nodes):
 def test_all_members_learn_of_a_failed_write_and_of_its_repair_without_asking(nodes):
     a, b, c = nodes
     b.stores(1)
-    b.store.write(Stamp(PRESENT, 2), {}, ())
+    b.store.write(Stamp(PRESENT, 2), {}, {})
     b.store.written("disk is full")
     assert not a.store.trouble()
     c.store.set_shortage("little is free")

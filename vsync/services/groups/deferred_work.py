@@ -10,6 +10,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator
 
 PORTION = 500  #: units of work for one input of the node; a unit is about one small push
+PAUSE_US = 1  #: between two portions
 MAX_BYTES = 32 << 20  #: of messages that wait. Beyond it, each new one makes room for itself, and the ring waits
 JOB_BYTES = 600  #: what a job takes besides its message
 
@@ -22,7 +23,7 @@ class Backlog:
 
     def __init__(self) -> None:
         self.portion = PORTION
-        self.pause = 1  #: µs between two portions
+        self.pause = PAUSE_US
         self.due: int | None = None  #: when ``fire`` has something to do
         self.queues: dict[str, list[tuple[Job, int]]] = {}  #: jobs with their bytes; no queue is empty
         self.bytes = 0

@@ -17,8 +17,9 @@ only keeps a copy that it could have given up.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, NamedTuple
+from bisect import bisect_left, insort
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from typing import Any, NamedTuple, TypeVar
 
 import msgpack
 
@@ -29,6 +30,7 @@ from vsync.services.states.extents import EXTENT, Extent, furthest
 from vsync.services.states.limits import SharedLimits
 from vsync.services.states.messages import ACCEPT, NOWHERE, PLACE, Message, Place
 from vsync.services.states.state import LOG, Checkpoint, State
+from vsync.services.states.usage import Usage
 from vsync.store.blocks import KEY_BYTES, key_of
 
 # All members must have the same values.
@@ -39,6 +41,10 @@ PASTS_KEPT = 10_000
 KINDS = GLOBAL, STATE, BLOCK, PAST, LIMITS, SEEN = b"g", b"s", b"b", b"p", b"l", b"v"
 #: Reasons for doubt, beside those of ``vsync.store.copies``.
 USED, TOO_MANY_USED = "used", "too_many_used"
+
+#: For ``Catalog.take_row``, in such an order that each block has its state at any time. ``None`` deletes a row.
+Changes = Iterator[tuple[bytes, bytes | None]]
+_K, _V = TypeVar("_K"), TypeVar("_V")
 
 
 class Past(NamedTuple):
@@ -64,7 +70,7 @@ class Catalog:
     """Raises ``ValueError`` if the rows make no sense. It ignores those of other kinds."""
 
     def __init__(self, rows: Mapping[bytes, bytes]) -> None:
-        self.rows = {key: row for key, row in rows.items() if key[:1] in KINDS}
+        self.rows: dict[bytes, bytes] = {}
         self.states: dict[str, State] = {}
         self.pasts: dict[str, Past] = {}
         self.seen: dict[str, list[Extent]] = {}
@@ -73,37 +79,62 @@ class Catalog:
         self.limits: SharedLimits | None = None
         self.added: dict[bytes, bytes] = {}  #: new blocks, until the caller takes them
         self.removed: list[bytes] = []  #: likewise
-        self._changed: set[bytes] = set()  # keys of rows
-        self._unencoded: set[str] = set()  # states whose rows are out of date
-        self._usage: dict[int, tuple[int, int]] | None = None
+        self._changed: dict[bytes, None] = {}  # keys of rows
+        self._unencoded: dict[str, None] = {}  # states whose rows are out of date
+        self._usage = Usage(self.states)
         self._here = NOWHERE
         self._handlers: Sequence[Callable[..., Change]] = (
             self._write, self._verdict, self._claim, self._piece, self._seal, self._begin, self._resume,
             self._discard, self._delete, self._accept, self._marks, self._set_access, self._set_limits,
             self._with_seen, self._replace,
         )  # fmt: skip
-        self._parse()
+        for key, row in in_order({key: row for key, row in rows.items() if key[:1] in KINDS}):
+            self.take_row(key, row)
 
-    def _parse(self) -> None:
-        blocks: list[tuple[Any, ...]] = []
-        for key, row in self.rows.items():
-            kind, rest = key[:1], key[1:]
-            if kind == STATE:
-                self.states[rest.decode()] = State.decode(row)
-            elif kind == PAST:
-                self.pasts[rest.decode()] = Past(*unpacked(row, (PLACE, PLACE)))
-            elif kind == LIMITS:
-                self.limits = SharedLimits.decode(row)
-            elif kind == SEEN:
-                self.seen[rest.decode()] = list(map(Extent.decode, unpacked(row, [EXTENT])))
-            elif kind == BLOCK:
-                blocks.append((*unpacked(row, (str, bytes, COUNT)), rest))
-            else:
-                self.whole_since, self.doubt = unpacked(row, (COUNT, str))
-        for name, owner, order, key in sorted(blocks):
+    # -- rows of a disk or of another member
+
+    def take_row(self, key: bytes, row: bytes | None) -> None:
+        """Change a row without a message. Raises ``ValueError`` if it makes no sense, and then changes nothing."""
+        kind, rest = key[:1], key[1:]
+        if kind == BLOCK:
+            self._take_block(rest, row)
+        elif kind == STATE:
+            self._take_state(rest.decode(), None if row is None else State.decode(row))
+        elif kind == PAST:
+            _put(self.pasts, rest.decode(), None if row is None else Past(*unpacked(row, (PLACE, PLACE))))
+        elif kind == SEEN:
+            _put(
+                self.seen, rest.decode(), None if row is None else list(map(Extent.decode, unpacked(row, [EXTENT])))
+            )
+        elif kind == LIMITS:
+            self.limits = None if row is None else SharedLimits.decode(row)
+        else:
+            self.whole_since, self.doubt = (0, "") if row is None else unpacked(row, (COUNT, str))
+        _put(self.rows, key, row)
+
+    def _take_state(self, name: str, state: State | None) -> None:
+        blocks = self.states[name].blocks if name in self.states else {}
+        if state is not None:
+            state.blocks = blocks
+        elif blocks:
+            raise ValueError("a block belongs to no state")
+        _put(self.states, name, state)
+        self._usage.changed(name)
+
+    def _take_block(self, key: bytes, row: bytes | None) -> None:
+        if row is not None:
+            name, owner, order = unpacked(row, (str, bytes, COUNT))
             if name not in self.states or len(key) != KEY_BYTES:
                 raise ValueError("a block belongs to no state")
-            self.states[name].blocks.setdefault(owner, []).append((order, key))
+            insort(self.states[name].blocks.setdefault(owner, []), (order, key))
+            self._usage.changed(name)
+        if (former := self.rows.get(BLOCK + key)) is not None:
+            name, owner, order = msgpack.unpackb(former)
+            blocks = self.states[name].blocks
+            del blocks[owner][bisect_left(blocks[owner], (order, key))]
+            if not blocks[owner]:
+                del blocks[owner]
+            self._usage.changed(name)
 
     # -- reading
 
@@ -126,8 +157,10 @@ class Catalog:
 
         Each of these follows a read, so a quorum has stored this lineage. Marks begin one in the middle of a view.
         """
-        states = (state for state in self.states.values() if state.exists and not state.doubt)
-        return self.doubt != TOO_MANY_USED and any(state.generation[0] >= self.whole_since for state in states)
+        for state in self.states.values():  # each write of the disk asks, and the first state usually decides
+            if state.checkpoints and not state.doubt and state.generation[0] >= self.whole_since:
+                return self.doubt != TOO_MANY_USED
+        return False
 
     def block_keys(self) -> list[bytes]:
         """Return the keys of all blocks."""
@@ -139,19 +172,14 @@ class Catalog:
 
     def usage(self, uid: int) -> tuple[int, int]:
         """Return how many states a user owns, and their size."""
-        if self._usage is None:
-            self._usage = {}
-            for state in self.states.values():
-                count, size = self._usage.get(state.access.uid, (0, 0))
-                self._usage[state.access.uid] = count + 1, size + state.size
-        return self._usage.get(uid, (0, 0))
+        return self._usage.of(uid)
 
-    def take_changes(self) -> set[bytes]:
+    def take_changes(self) -> Iterable[bytes]:
         """Bring ``rows`` up to date, and return the keys that have changed since the last call."""
         for name in self._unencoded:
             state = self.states.get(name)
             self._set(STATE + name.encode(), None if state is None else state.encode())
-        changed, self._changed, self._unencoded = self._changed, set(), set()
+        changed, self._changed, self._unencoded = self._changed, {}, {}
         return changed
 
     # -- changes
@@ -210,7 +238,7 @@ class Catalog:
         if len(state.tail) >= TAIL_BYTES:
             self._add_block(name, state, LOG, state.index, state.tail)
             state.tail = b""
-        self._unencoded.add(name)
+        self._unencoded[name] = None
         return Change({"index": state.index}, entry)
 
     def _intact(self, name: str, generation: Place) -> State:
@@ -236,6 +264,7 @@ class Catalog:
                 self.states[name] = state
                 state.upload, state.uploader, state.upload_logged = upload, uploader, state.logged
                 state.access = state.access if state.exists else Access(*access)
+                self._touch(name)
         return Change({"index": state.index})
 
     def _piece(self, name: str, upload: bytes, number: int, data: bytes) -> Change:
@@ -430,9 +459,9 @@ class Catalog:
         key = key_of(self._here, data)
         state.blocks.setdefault(owner, []).append((order, key))
         self.added[key] = data
-        self._set(BLOCK + key, msgpack.packb((name, owner, order)))
+        self._set(BLOCK + key, block_row(name, owner, order))
         if not state.exists:
-            self._usage = None
+            self._usage.changed(name)
 
     def _remove_blocks(self, state: State, owner: bytes, up_to: int = 1 << 64) -> None:
         blocks = state.blocks.pop(owner, [])
@@ -447,15 +476,33 @@ class Catalog:
             self._remove_blocks(state, owner)
 
     def _touch(self, name: str) -> None:
-        self._unencoded.add(name)
-        self._usage = None
+        self._unencoded[name] = None
+        self._usage.changed(name)
 
     def _set(self, key: bytes, row: bytes | None) -> None:
-        self._changed.add(key)
-        if row is None:
-            self.rows.pop(key, None)
-        else:
-            self.rows[key] = row
+        self._changed[key] = None
+        _put(self.rows, key, row)
+
+
+def _put(values: dict[_K, _V], key: _K, value: _V | None) -> None:
+    if value is None:
+        values.pop(key, None)
+    else:
+        values[key] = value
+
+
+def block_row(name: str, owner: bytes, order: int) -> bytes:
+    """Return the row of a block."""
+    packed: bytes = msgpack.packb((name, owner, order))
+    return packed
+
+
+def in_order(changes: Mapping[bytes, bytes | None]) -> Changes:
+    """Yield them in the order that ``Changes`` requires."""
+    states = {key: row for key, row in changes.items() if key[:1] == STATE}
+    yield from ((key, row) for key, row in states.items() if row is not None)
+    yield from ((key, row) for key, row in changes.items() if key not in states)
+    yield from ((key, row) for key, row in states.items() if row is None)
 
 
 def unsaved_writes(name: str) -> RequestFailed:

@@ -2,22 +2,30 @@
 
 All of it belongs to one view. A program asks again when it is told ``again`` or ``reset``, so the node repeats
 nothing itself. A follower is sent only so much before it must ask for more, so a slow program holds no memory here.
+
+A state may have thousands of followers, so whatever they are sent goes through a ``Backlog``. It has one queue for
+each name, which keeps the order. Only the sending is deferred: what a request finds here is always up to date.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass, field
+from functools import partial
 from typing import Any, NamedTuple
 
 from vsync.errors import Backpressure, RequestFailed
 from vsync.service import Host
+from vsync.services.groups.deferred_work import Backlog
+from vsync.services.groups.table import BYTES_PER_UNIT
 from vsync.services.states.messages import Place
 
 SERVICE = "states"
 CREDIT_BYTES = 2 << 20
 PUSH_BYTES = 200  #: counted for each push besides its entry
 MAX_UNANSWERED = 64  #: requests of one session about one name
+
+Outcome = Mapping[str, Any] | RequestFailed
 
 
 class Request(NamedTuple):
@@ -36,49 +44,82 @@ class Follower:
     generation: Place
     reloads: int
     since: Place  #: see ``Former.since``
-    index: int  #: of the last confirmed entry
+    index: int  #: of the last entry that it has been told about
     credit: int  #: bytes that it may still be sent
+
+
+@dataclass(slots=True)
+class _Audience:
+    index: int = 0  # of the last confirmed entry
+    followers: dict[int, Follower] = field(default_factory=dict)  # by session
 
 
 class Followers:
     """The methods that send something are called only for confirmed changes."""
 
     def __init__(self, host: Host) -> None:
-        self.by_name: dict[str, dict[int, Follower]] = {}  #: then by session
+        self.by_name: dict[str, _Audience] = {}
+        self.backlog = Backlog()
         self._host = host
-        self._unanswered: dict[tuple[int, str], list[int]] = {}  # by session and name
+        self._unanswered: dict[str, dict[int, list[int]]] = {}  # by name and session
 
     def of(self, request: Request) -> Follower:
         """Return the follower that has made a request. Raises ``RequestFailed``."""
-        follower = self.by_name.get(request.name, {}).get(request.session)
-        if follower is None:
+        audience = self.by_name.get(request.name)
+        if audience is None or request.session not in audience.followers:
             raise RequestFailed("again", f"this session does not follow {request.name!r}")
-        return follower
+        return audience.followers[request.session]
+
+    def confirmed_index(self, request: Request, before: Follower) -> Outcome:
+        """Return the reply to a read, which was asked for by ``before``."""
+        audience = self.by_name.get(request.name)
+        now = audience and audience.followers.get(request.session)
+        if audience and now and (now.generation, now.reloads) == (before.generation, before.reloads):
+            return {"index": audience.index}
+        return RequestFailed("again", "the state has changed in the meantime")
 
     def add(self, request: Request, follower: Follower) -> None:
         """Begin to send entries, or begin again."""
-        self.by_name.setdefault(request.name, {})[request.session] = follower
+        audience = self.by_name.setdefault(request.name, _Audience())
+        audience.index, audience.followers[request.session] = follower.index, follower
 
     def remove(self, session: int, name: str) -> None:
         """A program has left."""
-        if (followers := self.by_name.get(name)) and followers.pop(session, None) and not followers:
+        if (
+            (audience := self.by_name.get(name))
+            and audience.followers.pop(session, None)
+            and not audience.followers
+        ):
             del self.by_name[name]
 
     def publish(self, name: str, index: int, entry: bytes) -> None:
         """Send a new entry."""
-        for session, follower in self.by_name.get(name, {}).items():
-            follower.index = index
-            if follower.credit > 0:
+        if audience := self.by_name.get(name):
+            audience.index = index
+            self.backlog.add(name, partial(self._push_entry, audience, index, entry), self._host.now, len(entry))
+
+    def _push_entry(self, audience: _Audience, index: int, entry: bytes, name: str) -> Iterator[int]:
+        # Pushes of the same object share one frame.
+        usual, last = {"group": name, "entry": entry, "last": False}, {"group": name, "entry": entry, "last": True}
+        for session, follower in list(audience.followers.items()):
+            if follower.credit > 0 and follower.index < index:  # one that has begun since then has it in its plan
                 follower.credit -= len(entry) + PUSH_BYTES
-                self._host.push(
-                    session, SERVICE, "entry", {"group": name, "entry": entry, "last": follower.credit <= 0}
-                )
+                self._host.push(session, SERVICE, "entry", usual if follower.credit > 0 else last)
+                yield len(entry) // BYTES_PER_UNIT
+            yield 1
 
     def reset(self, names: Iterable[str]) -> None:
         """Let the programs of these states begin again."""
-        for name in names:
-            for session in self.by_name.pop(name, ()):
-                self._host.push(session, SERVICE, "reset", {"group": name})
+        gone = {name: self.by_name.pop(name) for name in names if name in self.by_name}
+        self.backlog.sweep(
+            gone, lambda name: self._push_all(gone[name].followers, "reset", {}, name), self._host.now
+        )
+
+    def _push_all(self, sessions: Iterable[int], kind: str, data: Mapping[str, Any], name: str) -> Iterator[int]:
+        data = {"group": name, **data}
+        for session in list(sessions):
+            self._host.push(session, SERVICE, kind, data)
+            yield 1
 
     # -- requests
 
@@ -89,39 +130,53 @@ class Followers:
 
     def expect(self, request: Request) -> None:
         """Note a request that ``answer`` will be called for. Raises ``Backpressure``."""
-        rids = self._unanswered.setdefault((request.session, request.name), [])
+        rids = self._unanswered.setdefault(request.name, {}).setdefault(request.session, [])
         if len(rids) >= MAX_UNANSWERED:
             raise Backpressure(f"{MAX_UNANSWERED} requests about {request.name!r} are already waiting")
         rids.append(request.rid)
 
-    def answer(self, request: Request, outcome: Mapping[str, Any] | RequestFailed) -> None:
-        """Reply, unless a new view has already done so."""
-        if not self.forget(request):
-            return
+    def answer(self, request: Request, outcome: Outcome, size: int = 0) -> None:
+        """Reply, unless a new view has already done so. ``size``: about how many bytes a large result has."""
+        if self.forget(request):
+            self.backlog.add(request.name, partial(self._reply, request, outcome, size), self._host.now, size)
+
+    def _reply(self, request: Request, outcome: Outcome, size: int, _: str) -> Iterator[int]:
         if isinstance(outcome, RequestFailed):
             self._host.refuse(request.session, request.rid, outcome.code, outcome.message)
         else:
             self._host.reply(request.session, request.rid, outcome)
+        yield size // BYTES_PER_UNIT
 
     def forget(self, request: Request) -> bool:
         """Reverse ``expect``, and return whether the request was waiting."""
-        key = request.session, request.name
-        if request.rid not in (rids := self._unanswered.get(key, [])):
+        session, rid, name = request
+        sessions = self._unanswered.get(name, {})
+        if rid not in (rids := sessions.get(session, [])):
             return False
-        rids.remove(request.rid)
+        rids.remove(rid)
         if not rids:
-            del self._unanswered[key]
+            del sessions[session]
+        if not sessions:
+            del self._unanswered[name]
         return True
 
     def explain(self, text: str) -> None:
         """Tell those who wait why, so that a timeout can name the cause."""
-        for session, name in self._unanswered:
-            self._host.push(session, SERVICE, "obstacle", {"group": name, "text": text})
+
+        def push(name: str) -> Iterator[int]:
+            return self._push_all(self._unanswered.get(name, ()), "obstacle", {"text": text}, name)
+
+        self.backlog.sweep(self._unanswered, push, self._host.now)
 
     def end_view(self) -> None:
         """Nothing that waits will be confirmed in the view in which it was asked."""
+
+        def refuse(name: str) -> Iterator[int]:
+            for session, rids in unanswered[name].items():
+                for rid in rids:
+                    self._host.refuse(session, rid, "again", "the view has changed")
+                yield len(rids)
+
         self.reset(list(self.by_name))
         unanswered, self._unanswered = self._unanswered, {}
-        for (session, _), rids in unanswered.items():
-            for rid in rids:
-                self._host.refuse(session, rid, "again", "the view has changed")
+        self.backlog.sweep(unanswered, refuse, self._host.now)

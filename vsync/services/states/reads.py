@@ -28,7 +28,7 @@ class Reads:
         self._answers: dict[int, int] = {}  # by member: what it has stored
         self._new: list[Action] = []
         self._asked: list[Action] = []
-        self._answered: deque[tuple[int, list[Action]]] = deque()  # each with the position that it must see
+        self.answered: deque[tuple[int, list[Action]]] = deque()  #: each with the position that it must see
 
     def add(self, action: Action, now: int) -> None:
         """``release`` will call it."""
@@ -38,8 +38,8 @@ class Reads:
 
     def release(self, confirmed: int) -> None:
         """Call the actions for which this position is enough."""
-        while self._answered and self._answered[0][0] <= confirmed:
-            for action in self._answered.popleft()[1]:
+        while self.answered and self.answered[0][0] <= confirmed:
+            for action in self.answered.popleft()[1]:
                 action()
 
     def on_question(self, node: int, question: Question) -> None:
@@ -68,7 +68,7 @@ class Reads:
         if not self._store.is_quorum(frozenset(self._answers)):
             return
         position = max(1, *self._answers.values())  # the view's first position stands for all earlier views
-        self._answered.append((position, self._asked))
+        self.answered.append((position, self._asked))
         self._asked, self.due = [], None
         if position > self._store.confirmed:
             self._store.listen()

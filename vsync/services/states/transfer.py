@@ -12,12 +12,14 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Any
 
+from vsync.store.blocks import KEY_BYTES
 from vsync.store.store import REPAIR_US
 from vsync.wire.store_frames import Fetch, Part, StateFrame
 
-ROWS = b""  #: in place of a block's key
+#: In place of a block's key: all rows of the catalog, its index, and the prefix of an excerpt (``excerpts``).
+ROWS, INDEX, EXCERPT = b"", b"i", b"e"
 AT_ONCE = 1  #: blocks. With more, both nodes work without a pause, and locks wait behind them.
-REPEATS = 2  #: of a request to the member that has begun to send the rows
+REPEATS = 2  #: of a request to the member that has begun to send the rows or the index
 BURST_BYTES, BURST_PARTS = 64 << 10, 16  #: The answer to one request has no more, so the token never waits long.
 _PART_HEAD = 100  # bytes
 
@@ -43,8 +45,15 @@ class _Wanted:
     ahead: dict[int, bytes] = field(default_factory=dict)  #: parts that have overtaken others
 
 
+def _needs_another_donor(key: bytes, wanted: _Wanted) -> bool:
+    """The catalog of another member is usually of another position, so a lost frame is no reason to begin again."""
+    if key in (ROWS, INDEX):
+        return not wanted.data or wanted.misses >= REPEATS
+    return len(key) == KEY_BYTES
+
+
 class Fetcher:
-    """What one node fetches in one view. It asks the ``donors`` in this order."""
+    """What one node fetches in one view: the catalog, and then blocks. It asks the ``donors`` in this order."""
 
     def __init__(self, donors: Iterable[int], send: Send) -> None:
         self._donors, self._send = deque(donors), send
@@ -55,16 +64,23 @@ class Fetcher:
         """When ``fire`` is to be called."""
         return min(each.due for each in self.wanted.values()) if self.wanted else None
 
-    def fetch_rows(self, least: int, now: int) -> None:
-        """Ask for the rows as of this position or a later one."""
-        self._begin(ROWS, least, now)
+    def fetch(self, key: bytes, least: int, now: int) -> None:
+        """Ask for something. The rows and the index must be of the position ``least``, or of a later one."""
+        if self._donors:
+            wanted = self.wanted[key] = _Wanted(least)
+            self._ask(key, wanted, now)
+
+    def prefer(self, node: int) -> None:
+        """Ask this member next."""
+        if node in self._donors:
+            self._donors.rotate(-self._donors.index(node))
 
     def fetch_blocks(self, lacking: Iterable[OrderedDict[bytes, Any]], now: int) -> None:
         """Ask for the first of these blocks. One that nobody supplies is moved to the end."""
         lacking = list(lacking)
         for key, wanted in list(self.wanted.items()):
             queue = next((keys for keys in lacking if key in keys), None)
-            if key != ROWS and (queue is None or wanted.misses > 2 * len(self._donors)):
+            if queue is None or wanted.misses > 2 * len(self._donors):
                 del self.wanted[key]
                 if queue is not None:
                     queue.move_to_end(key)
@@ -73,11 +89,11 @@ class Fetcher:
                 if len(self.wanted) >= AT_ONCE:
                     return
                 if key not in self.wanted:
-                    self._begin(key, 0, now)
+                    self.fetch(key, 0, now)
 
     def stop_blocks(self) -> None:
         """The disk takes no more for now."""
-        self.wanted = {key: wanted for key, wanted in self.wanted.items() if key == ROWS}
+        self.wanted.clear()
 
     def on_part(self, part: Part, now: int) -> bytes | None:
         """Take a part, and return the whole if it was the last one."""
@@ -103,20 +119,12 @@ class Fetcher:
         return None
 
     def fire(self, now: int) -> None:
-        """Ask the next member for what has not come in time.
-
-        The rows of another member are usually of another position, so a lost frame is no reason to begin again.
-        """
+        """Ask again for what has not come in time."""
         late = [(key, wanted) for key, wanted in self.wanted.items() if now >= wanted.due]
-        if any(key != ROWS or not wanted.data or wanted.misses >= REPEATS for key, wanted in late):
+        if any(_needs_another_donor(key, wanted) for key, wanted in late):
             self._donors.rotate(-1)
         for key, wanted in late:
             wanted.misses += 1
-            self._ask(key, wanted, now)
-
-    def _begin(self, key: bytes, least: int, now: int) -> None:
-        if self._donors:
-            wanted = self.wanted[key] = _Wanted(least)
             self._ask(key, wanted, now)
 
     def _ask(self, key: bytes, wanted: _Wanted, now: int) -> None:

@@ -15,10 +15,11 @@ from vsync.replicas.replay import OldBatches
 from vsync.runtime.storage import reserve
 from vsync.runtime.storage.store_file import StoreFile
 from vsync.services import snapshots
-from vsync.services.states import log
+from vsync.services.states import start
 from vsync.services.states.catalog import Catalog
 from vsync.services.states.extents import Extent
-from vsync.services.states.log import Log, OwnCopy
+from vsync.services.states.log import Log
+from vsync.services.states.own_copy import OwnCopy
 from vsync.services.states.quotas import Quotas
 from vsync.services.states.reads import Reads
 from vsync.store import copies, lineage
@@ -38,7 +39,7 @@ MUTANTS = (
         (Log._apply, "self._actions.append((position, size, action))",
             "self._actions.appendleft((0, size, action)); self._release()"), needs=episodes("split_disks")),
     Mutant("states: the copy with the highest position continues", "STATE-ORDER",
-        (log.start_of, "best = newest_usable(view, key)", "best = max(stamps.values(), key=lambda x: x[1])"),
+        (start.start_of, "best = newest_usable(view, key)", "best = max(stamps.values(), key=lambda x: x[1])"),
         needs=episodes("split_disks")),
     Mutant("states: a view continues without a quorum of copies", "STATE-ORDER",
         (copies._have_all_changes, FIRST, "return True"), needs=episodes("blank")),

@@ -49,7 +49,7 @@ TINY: dict[str, tuple[float, tuple[int, ...]]] = {
     MB: (0.05, (1,)),
     "vsync.services.states.followers.CREDIT_BYTES": (0.4, (1, 500)),
     "vsync.services.states.service.BLOCKS_AT_ONCE": (0.4, (1, 2)),
-    "vsync.services.states.log.UNWRITTEN_BYTES": (0.5, (0, 60)),
+    "vsync.services.states.own_copy.UNWRITTEN_BYTES": (0.5, (0, 60)),
     "vsync.services.states.log.EARLY_BYTES": (0.4, (0, 400)),
     "vsync.services.states.log.FETCHED_BYTES": (0.4, (1, 100)),
     "vsync.services.states.transfer.BURST_BYTES": (0.4, (100, 300)),
@@ -61,6 +61,13 @@ TINY: dict[str, tuple[float, tuple[int, ...]]] = {
     "vsync.replicas.own_calls.BATCH_CALLS": (0.3, (1, 2)),
     "vsync.replicas.own_calls.LONGEST_WAIT_S": (0.2, (0, 1)),
     "vsync.services.states.quotas.LEAST_REMOVAL": (0.7, (1, 100)),
+    "vsync.services.groups.deferred_work.PORTION": (0.6, (1, 4, 20)),
+    "vsync.services.groups.deferred_work.PAUSE_US": (0.6, (100, 1000)),
+    "vsync.services.groups.deferred_work.MAX_BYTES": (0.2, (1000,)),
+    "vsync.services.states.catch_up.EXCERPTS_AT_ONCE": (0.3, (1,)),
+    "vsync.services.states.catch_up.PATIENCE": (0.5, (0, 1)),
+    "vsync.services.states.service.BYTES_PER_WORK": (0.2, (4,)),
+    "vsync.services.states.service.PUSHES_PER_WORK": (0.2, (1,)),
 }
 
 

@@ -142,8 +142,9 @@ def test_removals_stop_before_the_disk_is_full(node, name, leave_free):
     [(8, True, False, True), (7, True, False, False), (8, False, False, False), (8, True, True, False)],
 )
 def test_only_removals_use_the_reserve(free, only_removals, is_behind, is_written):
-    blocks = Blocks((), lambda key: None)
-    blocks.need([key_of((1, 1, 1), b"older")] * is_behind, are_stored=False)
+    blocks = Blocks((), lambda key: None, lambda key: False)
+    if is_behind:
+        blocks.need(key_of((1, 1, 1), b"older"))
     blocks.add(key_of((1, 1, 2), b"data"), b"data")
     blocks.room = LAST_BYTES + free - RESERVE_BYTES
     assert bool(blocks.take_changes(lambda key: True, only_removals)) == is_written

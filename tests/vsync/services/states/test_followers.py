@@ -1,0 +1,80 @@
+"""Entries reach many members in portions, and in their order."""
+
+import pytest
+
+from tests.mutation import fails_with, reverted
+from tests.vsync.core.counted_cores import GENERATION, CountedCores, stored_states
+from vsync.services.states.followers import Followers
+
+LARGE = bytes(500_000)
+
+
+@pytest.fixture
+def cores():
+    cores = CountedCores(3, dict.fromkeys([1, 2, 3], stored_states(2, range(1))))
+    cores.settle()
+    return cores
+
+
+def members_of(cores, count, name="s0"):
+    cores.follow(members := [cores.open(2) for _ in range(count)], name)
+    cores.pushes.clear()
+    return members
+
+
+def slow_down(cores):
+    cores.cores[2].states._followers.backlog.pause = 20_000
+
+
+def told(cores, member):
+    return [push.kind for _, push in cores.pushes if push.session == member[1] and push.service == "states"]
+
+
+def test_a_large_write_is_encoded_once_and_sent_in_portions(cores):
+    members = members_of(cores, 40)
+    cores.is_counting = True
+    cores.write(members[0], LARGE)
+    assert len(cores.pushes) == len(members)
+    assert len({id(push.data) for _, push in cores.pushes}) == 1
+    assert cores.longest < cores.lines / 4
+
+
+def test_another_state_does_not_wait_for_those_portions(cores):
+    members, (other,) = members_of(cores, 40), members_of(cores, 1, "s1")
+    slow_down(cores)
+    cores.post(members[0], "states", "write", group="s0", serial=1, seen=0, version=0, writes=[LARGE])
+    cores.until(lambda: cores.pushes)
+    cores.write(other, b"small", "s1")
+    assert told(cores, other) == ["entry"]
+    assert told(cores, members[-1]) == []
+
+
+def test_a_deletion_does_not_overtake_an_entry(cores):
+    members = members_of(cores, 40)
+    slow_down(cores)
+    cores.post(members[0], "states", "write", group="s0", serial=1, seen=0, version=0, writes=[LARGE])
+    cores.until(lambda: cores.pushes)
+    cores.call(members[0], "states", "delete", group="s0", generation=GENERATION)
+    assert {tuple(told(cores, member)) for member in members} == {("entry", "reset")}
+
+
+@fails_with(reverted(Followers._push_entry, " and follower.index < index", ""))
+def test_a_member_is_not_sent_the_waiting_entries_that_its_plan_has(cores):
+    """It would ignore them, and with them the end of its credit."""
+    members = members_of(cores, 40)
+    slow_down(cores)
+    for writer in members[:2]:
+        cores.post(writer, "states", "write", group="s0", serial=1, seen=0, version=0, writes=[LARGE])
+    cores.until(lambda: cores.cores[2].states._followers.by_name["s0"].index == 3)
+    plan = cores.call(
+        members[0], "states", "follow", group="s0", writer=b"w", generation=GENERATION, reloads=0, index=2
+    )
+    assert (plan["index"], told(cores, members[0])) == (3, ["entry"])
+
+
+def test_a_write_is_charged_by_its_bytes_and_members(cores):
+    def work(name, data):
+        return cores.cores[1].states.new_work("write", {"group": name, "writes": [data]})
+
+    members_of(cores, 40)
+    assert 1 == work("s1", b"small") < work("s0", b"small") < work("s1", LARGE) < work("s0", LARGE) / 4
