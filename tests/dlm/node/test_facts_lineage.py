@@ -146,7 +146,7 @@ def test_a_loss_of_only_the_facts_is_remembered_after_a_restart():
 
 @fails_with(
     reverted(Store.installed, "self.keep()", "pass"),
-    reverted(Log._progress, "not any(each.is_keeping for each in self._other_stores)", "True"),
+    reverted(Log._progress, "not any(map(_IS_KEEPING, self._other_stores))", "True"),
 )
 def test_after_a_loss_beside_the_last_release_a_returning_node_keeps_its_facts_even_if_it_crashes(monkeypatch):
     monkeypatch.setattr(lineage, "older_members", lambda view, release: [1])

@@ -264,7 +264,9 @@ def test_a_loss_ends_without_a_new_message_beside_a_node_of_the_last_release(beg
     operator, a, b, _ = begin(is_former=True)
     world, (behind, _) = operator.world, lose_newest_writes(operator)
     command(world, b, "accept_loss")
-    assert (result(world, behind, "write"), a.core.states.log.catalog.seen) == ("ok", {})
+    assert result(world, behind, "write") == "ok"
+    assert world.wait(2, world.have_disks_all_rows)
+    assert a.core.states.log.catalog.seen == {}
 
 
 @fails_with(reverted(service.StateService._request_delete, "NOWHERE if is_lost and", "NOWHERE if False and"))
@@ -593,7 +595,7 @@ def test_a_recovered_node_that_returns_takes_back_no_write_of_the_majority_unnot
     assert outcome(operator, b, "read") == "StateLost"
 
 
-@fails_with(reverted(Catalog.is_recovered, "return self.doubt", "return True or self.doubt"))
+@fails_with(reverted(Catalog.is_recovered, "return False", "return True"))
 def test_a_doubt_that_nobody_has_decided_does_not_replace_confirmed_writes(begin):
     operator, a, b, c = begin()
     recover_without_the_last_write(operator, resumes=False)

@@ -17,6 +17,8 @@ from vsync.runtime.storage.store_file import StoreFile
 from vsync.services import snapshots
 from vsync.services.states import start
 from vsync.services.states.catalog import Catalog
+from vsync.services.states.catch_up import CatchUp
+from vsync.services.states.excerpts import Excerpt
 from vsync.services.states.extents import Extent
 from vsync.services.states.log import Log
 from vsync.services.states.own_copy import OwnCopy
@@ -29,6 +31,10 @@ from vsync.store.store import Store
 def _has_forgotten_writers(plan: Plan) -> bool:
     keeps_few = "vsync.services.states.catalog.WRITERS_KEPT" in plan.budgets
     return keeps_few and "pause" in plan.episodes
+
+
+def _has_small_buffer(plan: Plan) -> bool:
+    return "vsync.services.states.log.EARLY_BYTES" in plan.budgets
 
 
 #: A mutant counts only if it breaks the rule that it names, and not because it makes something hang or raise.
@@ -62,6 +68,12 @@ MUTANTS = (
         needs=episodes("renew_disks")),
     Mutant("states: rows are stored while blocks are missing", "STATE-COPY",
         (OwnCopy.write, "not blocks.missing and ", "")),
+    Mutant("states: a view continues with a draft", "STATE-COPY",
+        (OwnCopy.drop_draft, "self.take_row(key, row)", "pass"), is_scripted=True),
+    Mutant("states: a node that catches up keeps the blocks that the others have removed", "STATE-COPY",
+        (Excerpt.changes_to, "in self._blocks_beyond(other)", "in ()")),
+    Mutant("states: a node that catches up skips the messages between the rows and its buffer", "STATE-COPY",
+        (CatchUp._run, "if self._position < self._least():", "if False:"), needs=_has_small_buffer),
     Mutant("states: a read asks no other node", "STATE-STALE",
         (Reads._count, "if not self._store.is_quorum(frozenset(self._answers)):", "if False:")),
     Mutant("states: a read does not wait for the position that a quorum names", "STATE-STALE",

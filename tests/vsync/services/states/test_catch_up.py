@@ -4,7 +4,8 @@ from itertools import product
 
 import pytest
 
-from tests.mutation import fails_with, reverted
+from tests.lab.ring.states.mutants import MUTANTS
+from tests.mutation import fails_with, named, reverted
 from tests.vsync.core.counted_cores import CountedCores, stored_states
 from vsync.services.states import catch_up
 from vsync.services.states.catalog import BLOCK, STATE, Catalog
@@ -75,7 +76,10 @@ def has_some_rows(log, old):
     return log.catalog.rows != old.rows
 
 
-@fails_with(reverted(OwnCopy.copied_rows, "if self._is_draft:", "if False:"))
+@fails_with(
+    reverted(OwnCopy.copied_rows, "if self._is_draft:", "if False:"),
+    named(MUTANTS, "states: a view continues with a draft"),
+)
 @pytest.mark.parametrize("is_reached", [has_some_rows, lambda log, _: log.is_current], ids=["rows", "blocks"])
 def test_a_node_that_was_interrupted_has_the_copy_of_its_disk(is_reached):
     _, log, old = interrupted(is_reached)
