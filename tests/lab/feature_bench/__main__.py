@@ -15,8 +15,8 @@ from unittest.mock import patch
 
 import click
 
-from tests.lab.feature_bench.loads import LOADS
-from tests.lab.feature_bench.operations import ROWS, operations
+from tests.lab.feature_bench.loads import EXTRA_LOADS, LOADS, USUAL_LOADS
+from tests.lab.feature_bench.operations import COMMANDS, LARGE, ROWS, operations
 from tests.lab.feature_bench.rates import rates
 from tests.lab.feature_bench.results import BASE, INTERFACES, PEERS, Line, Options
 from tests.lab.lock_bench.compare.checkout import PACKAGES
@@ -25,11 +25,15 @@ from tests.lab.ring_bench.program import run_program, tell
 from vsync.errors import VsyncError
 from vsync.helpers.text_table import show_all
 
-COLUMNS = "ROW", "SYSTEM", "VALUE", "UNIT", "CPU/OP", "MSG/OP", "PEER", "RATIO", "LOWEST", "HIGHEST", "VS BASE"
+COLUMNS = (
+    "ROW", "SYSTEM", "VALUE", "UNIT", "CPU/OP", "MSG/OP", "FRAMES/OP", "PEER", "RATIO", "LOWEST", "HIGHEST",
+    "VS MEMORY", "VS BASE",
+)  # fmt: skip
+EPILOG = f"Rows: {', '.join([*USUAL_LOADS, *COMMANDS])}\n\nOnly with --only: {', '.join([*EXTRA_LOADS, *LARGE])}"
 DIRECTORY = click.Path(exists=True, file_okay=False, resolve_path=True, path_type=Path)
 
 
-@click.command(epilog=f"Rows: {', '.join([*LOADS, *ROWS])}", context_settings={"show_default": True})
+@click.command(epilog=EPILOG, context_settings={"show_default": True})
 @click.option("--only", multiple=True, metavar="PATTERN", help="Measure only these rows. Can be repeated.")
 @click.option(
     "-s",
@@ -44,8 +48,9 @@ DIRECTORY = click.Path(exists=True, file_okay=False, resolve_path=True, path_typ
 @click.option("-n", "--rounds", type=click.IntRange(1, 1000), default=3, help="Turns of each system in a row.")
 @click.option("--turn", "turn_s", type=click.FloatRange(0.01, 30), default=0.3, help="Seconds of a usual turn.")
 @click.option("--names", type=click.IntRange(1000), default=100_000, help="Locks in the large table.")
-@click.option("--memory", type=DIRECTORY, default="/dev/shm", help="Where servers keep their data.")
-@click.option("--disk", type=DIRECTORY, default="/var/tmp", help="The same for the rows of durable features.")
+@click.option("--nodes", type=click.IntRange(3, 9), default=3, help="Servers of each system.")
+@click.option("--disk", type=DIRECTORY, default="/var/tmp", help="Where servers keep their data.")
+@click.option("--memory", type=DIRECTORY, default="/dev/shm", help="The same for the peers named *-memory.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON instead of a table.")
 def bench(as_json: bool, **chosen: Any) -> None:
     """Benchmark every feature on this machine. A ratio above 1 means that vsync or dlm is faster."""
@@ -83,7 +88,7 @@ def _validate(options: Options) -> None:
     if options.base and not all((options.base / package).is_dir() for package in PACKAGES):
         raise click.UsageError(f"{options.base} is not the top directory of a checkout")
     for peer in PEERS.keys() & options.systems:
-        if why := missing(PEERS[peer]):
+        if why := missing(PEERS[peer].service):
             raise VsyncError(f"{why}; install it, or select other systems with -s")
 
 

@@ -6,19 +6,18 @@ import asyncio
 import random
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from dataclasses import dataclass, field
 from typing import Any, TypeVar, cast
 
-from tests.lab.feature_bench.loads import Load
+from tests.lab.feature_bench.loads import VALUE_BYTES, Load
 
 T = TypeVar("T")
 
 WAIT_S = 60.0  #: the timeout of every call that takes one
 NAMES = 100_000  #: from which callers draw
-KEYS = 1000  #: of a dictionary
-VALUE = bytes(64)  #: of an entry or a message
+VALUE = bytes(VALUE_BYTES)
 
 
 @dataclass
@@ -33,8 +32,8 @@ class Record:
 class Turn:
     """What the callers of one program share during one measurement."""
 
-    def __init__(self, load: Load, name: str) -> None:
-        self.load, self.name, self.record = load, name, Record()
+    def __init__(self, load: Load, row: str, name: str) -> None:
+        self.load, self.row, self.name, self.record = load, row, name, Record()
         self.period: Future[tuple[float, float]] = Future()  #: when the callers start and stop
         self.over: Future[None] = Future()
         self._shared: list[Any] = []
@@ -49,10 +48,10 @@ class Turn:
 
 
 class Caller:
-    """A thread. ``name`` is new in each turn, and the same for all its callers."""
+    """A thread. ``name`` is new in each turn, and the same for all its callers. ``row`` names what lasts longer."""
 
     def __init__(self, turn: Turn) -> None:
-        self.turn, self.name = turn, turn.name
+        self.turn, self.name, self.row = turn, turn.name, turn.row
         self.ready: Future[None] = Future()
         self.operations = 0  #: that it has finished
         self._end = 0.0
@@ -60,6 +59,15 @@ class Caller:
     def names(self, count: int = 1) -> list[str]:
         """Return random names, in the order that avoids deadlocks."""
         return [f"{self.name}-{number}" for number in sorted(random.sample(range(NAMES), count))]
+
+    def counters(self, first: int, stop: int) -> Iterator[str]:
+        """Yield the names of the row's counters in this range. Each goes to one caller of the program."""
+        for number in self.turn.shared(lambda: iter(range(first, stop))):
+            yield f"{self.row}-{number}"
+
+    def any_counter(self, count: int) -> str:
+        """Return the name of a random one of the row's counters."""
+        return f"{self.row}-{random.randrange(count)}"
 
     def again(self) -> Any:
         """Return whether another operation follows. The first call waits for the start."""
@@ -73,7 +81,8 @@ class Caller:
     def hold(self) -> Any:
         """Spend the load's hold time."""
         began = time.monotonic()
-        time.sleep(self.turn.load.hold_s)
+        if self.turn.load.hold_s:  # even a sleep of 0 s takes the kernel's timer slack
+            time.sleep(self.turn.load.hold_s)
         self.turn.record.holds.append((began, time.monotonic()))
 
     def stay(self) -> Any:
@@ -101,7 +110,8 @@ class TaskCaller(Caller):
 
     async def hold(self) -> None:
         began = time.monotonic()
-        await asyncio.sleep(self.turn.load.hold_s)
+        if self.turn.load.hold_s:
+            await asyncio.sleep(self.turn.load.hold_s)
         self.turn.record.holds.append((began, time.monotonic()))
 
     async def stay(self) -> None:

@@ -16,8 +16,8 @@ from pathlib import Path
 
 import dlm
 from tests.lab.feature_bench.callers import WAIT_S
-from tests.lab.feature_bench.rates import data_in
-from tests.lab.feature_bench.results import BASE, ETCD, PEERS, THREADS, TIME, Line, Options, lines
+from tests.lab.feature_bench.results import BASE, ETCD, PEERS, THREADS, TIME, TLS, Line, Options, lines
+from tests.lab.feature_bench.servers import data_in
 from tests.lab.feature_bench.table_programs import as_dlm_user, as_etcd_user
 from tests.lab.lock_bench.compare.checkout import OWN_TREE, CheckoutCluster, library_of
 from tests.lab.lock_bench.peers.etcd import Etcd as Member
@@ -36,7 +36,7 @@ HOLDER, LOCKER = 0, 1  #: the programs of a system
 
 
 class Operated(ABC):
-    """Three servers, of which the third restarts. Programs use the other two."""
+    """Servers of which one restarts. Programs and commands use the others."""
 
     workers: Workers
     commands: dict[str, list[str]]
@@ -78,17 +78,20 @@ class Operated(ABC):
 
 
 class Checkout(Operated):
-    """The daemons, library and commands of a source tree."""
+    """The daemons, library and commands of a source tree.
 
-    def __init__(self, stack: ExitStack, tree: Path) -> None:
-        self._cluster = cluster = CheckoutCluster(tree)
+    The commands ask a node that is not the master of the large table's names, as an operator usually does.
+    """
+
+    def __init__(self, stack: ExitStack, tree: Path, nodes: int) -> None:
+        self._cluster = cluster = CheckoutCluster(tree, nodes=nodes)
         stack.enter_context(cluster)
         stack.enter_context(library_of(tree))
         self.workers = stack.enter_context(Workers((as_dlm_user, (node.url,)) for node in cluster.nodes[:2]))
         self.environment = os.environ | {"PYTHONPATH": str(cluster.tree)}
-        locks, nodes = ([sys.executable, "-P", "-m", name, "-u", cluster["a"].url] for name in ("dlm", "vsync"))
+        locks, ring = ([sys.executable, "-P", "-m", name, "-u", cluster["b"].url] for name in ("dlm", "vsync"))
         listing, job = [*locks, "ls"], [*locks, "run", "job", "--", "true"]
-        self.commands = dict(zip((*COMMANDS, LIST), (listing, [*nodes, "status"], job, listing), strict=True))
+        self.commands = dict(zip((*COMMANDS, LIST), (listing, [*ring, "status"], job, listing), strict=True))
 
     def _stop(self) -> None:
         self._cluster.leave("c")
@@ -97,16 +100,16 @@ class Checkout(Operated):
         self._cluster.restart("c")
         self._cluster.wait(lambda: self._cluster.status("c") is not None, "node c has not started")
         with dlm.Client(self._cluster["c"].url, patience=None) as locks:
-            locks.acquire(f"first/{time.monotonic()}", timeout=WAIT_S).release()
+            locks.acquire(f"first/{time.monotonic()}", timeout=WAIT_S).release(wait=True)
 
 
 class Etcd(Operated):
     """etcd and ``etcdctl``. A follower restarts, and reads the table from its own files."""
 
-    def __init__(self, stack: ExitStack) -> None:
+    def __init__(self, stack: ExitStack, nodes: int) -> None:
         if shutil.which("etcdctl") is None:
             raise VsyncError("etcdctl is not installed (package etcd-client)")
-        self._server = stack.enter_context(Server(PEERS[ETCD]))
+        self._server = stack.enter_context(Server(ETCD, nodes=nodes))
         port = leader(self._server.ports)
         self._follower = next(each for each in self._server.ports if each != port)
         self.workers = stack.enter_context(Workers([(as_etcd_user, ([port],))] * 2))
@@ -126,33 +129,41 @@ class Etcd(Operated):
 
 def operations(options: Options) -> Iterator[Line]:
     """Yield the lines of the selected rows. Raises ``VsyncError``."""
-    if not any(map(options.wants, ROWS)):
+    wanted = [row for row in ROWS if options.wants(row, row in COMMANDS)]
+    if not wanted:
         return
-    with data_in(options.memory), ExitStack() as stack:
-        systems: dict[str, Operated] = {THREADS: Checkout(stack, OWN_TREE)}
-        if options.base:
-            systems[BASE] = Checkout(stack, options.base)
-        if ETCD in options.systems:
-            systems[ETCD] = Etcd(stack)
+    with ExitStack() as stack:
+        systems = dict(_start(stack, options))
 
         def measure(row: str, turn: Callable[[str], Sample], rounds: int = options.rounds) -> list[Line]:
             found = take_turns({name: partial(turn, name) for name in systems}, rounds)
-            return list(lines(row, TIME, found)) if options.wants(row) else []
+            return list(lines(row, TIME, found)) if row in wanted else []
 
         def command(row: str, name: str) -> Sample:
             return systems[name].command(row)
 
-        for row in filter(options.wants, COMMANDS):
+        for row in (row for row in wanted if row in COMMANDS):
             measure(row, partial(command, row), 1)  # compiles the bytecode
             yield from measure(row, partial(command, row), options.rounds * COMMAND_RUNS)
-        if any(map(options.wants, LARGE)):
+        if any(row in LARGE for row in wanted):
             yield from measure(FILL, lambda name: systems[name].fill(options.names, options.rounds))
-        if options.wants(LIST):
+        if LIST in wanted:
             yield from measure(LIST, partial(command, LIST))
-        if options.wants(RESTART) or options.wants(BYSTANDER):
+        if RESTART in wanted or BYSTANDER in wanted:
             waits: dict[str, list[Sample]] = {name: [] for name in systems}
             yield from measure(RESTART, lambda name: systems[name].restart(waits[name]))
             yield from lines(BYSTANDER, TIME, waits)
+
+
+def _start(stack: ExitStack, options: Options) -> Iterator[tuple[str, Operated]]:
+    for name, tree in (THREADS, OWN_TREE), (BASE, options.base):
+        if tree:
+            with data_in(options.directory(name)):
+                yield name, Checkout(stack, tree, options.nodes)
+    for name, peer in PEERS.items():
+        if name in options.systems and peer.service == ETCD and peer.deployment != TLS:
+            with data_in(options.directory(name)):
+                yield name, Etcd(stack, options.nodes)
 
 
 def _since(began: float) -> Sample:

@@ -13,8 +13,9 @@ from typing import Any
 
 import vsync
 from tests.lab.feature_bench.callers import Caller, Record, TaskCaller, Turn
-from tests.lab.feature_bench.loads import PROGRAMS, Load
-from tests.lab.feature_bench.recipes.ours import Ours
+from tests.lab.feature_bench.loads import Load
+from tests.lab.feature_bench.recipes.ours import Ours, OursWithTooz
+from tests.lab.lock_bench.peers.certificate import Tls
 from tests.lab.ring_bench.worker_processes import Handler
 from vsync.config.new_cluster import declaration
 from vsync.helpers.clock import wall_us
@@ -30,9 +31,9 @@ class Program:
         """Call one of the following methods. A turn needs all of them, in their order."""
         return getattr(self, command)(*arguments)
 
-    def begin(self, load: Load, name: str, has_background: bool) -> bool:
+    def begin(self, load: Load, row: str, name: str, has_background: bool) -> bool:
         """Start the background of a turn. Return false if the system has no recipe for the load."""
-        self._turn = Turn(load, name)
+        self._turn = Turn(load, row, name)
         self._background = self._prepare(
             load.background, has_background and hasattr(self._recipes, load.background)
         )
@@ -90,27 +91,31 @@ def as_client(target: str | vsync.Node, is_async: bool = False) -> Iterator[Hand
     loop = asyncio.new_event_loop() if is_async else None
     if loop:
         threading.Thread(target=loop.run_forever, daemon=True).start()
-    program = Program(recipes := Ours(target, is_async), loop)
+    recipes = OursWithTooz(target) if isinstance(target, str) and not is_async else Ours(target, is_async)
+    program = Program(recipes, loop)
     program.start(recipes.open).result()
     yield program.handle
 
 
 @contextmanager
-def as_node(config: Path) -> Iterator[Handler]:
+def as_node(config: Path, nodes: int) -> Iterator[Handler]:
     """A program with an embedded node of a new cluster."""
     os.environ.update(declaration(wall_us()))
     with vsync.Node(config=config, state_dir=config.with_suffix("")) as node:
-        next(view for view in node.views() if view.primary and len(view.members) == PROGRAMS)
+        next(view for view in node.views() if view.primary and len(view.members) == nodes)
         with as_client(node) as handle:
             yield handle
 
 
 @contextmanager
-def as_etcd(ports: Sequence[int]) -> Iterator[Handler]:
+def as_etcd(ports: Sequence[int], tls: Tls | None) -> Iterator[Handler]:
     """A client of etcd."""
     from tests.lab.feature_bench.recipes.etcd import Etcd
 
-    yield Program(Etcd(ports)).handle
+    os.environ["no_proxy"] = "127.0.0.1"  # tooz's driver uses requests, which obeys these two variables
+    if tls:
+        os.environ["REQUESTS_CA_BUNDLE"] = tls.certificate
+    yield Program(Etcd(ports, tls)).handle
 
 
 @contextmanager

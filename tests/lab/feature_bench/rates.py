@@ -1,70 +1,66 @@
-"""Measures the rows of ``loads``: starts the servers and programs of each system, and lets them take turns."""
+"""Measures the rows of ``loads``: starts the programs of each system, and lets the systems take turns."""
 
 from __future__ import annotations
 
 import itertools
 import time
-from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, closing, contextmanager
+from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
+from contextlib import ExitStack
 from functools import partial
-from pathlib import Path
-from unittest.mock import patch
+from typing import TypeVar
 
-from tests.lab.feature_bench import programs
 from tests.lab.feature_bench.callers import Record
-from tests.lab.feature_bench.loads import LOADS, PROGRAMS, Load
+from tests.lab.feature_bench.loads import LOADS, USUAL_LOADS, Load
 from tests.lab.feature_bench.results import (
-    ASYNCIO,
-    BASE,
     EMBEDDED,
-    ETCD,
     PEERS,
     RATE,
-    REMOTE,
     ZOOKEEPER,
     Line,
     Options,
+    is_in_memory,
     lines,
     rates_in_turns,
 )
-from tests.lab.lock_bench.compare.checkout import OWN_TREE, CheckoutCluster, library_of
+from tests.lab.feature_bench.servers import Servers, start_servers
 from tests.lab.lock_bench.pairs import sent_by
-from tests.lab.lock_bench.peers.services import Server
-from tests.lab.ring.remote_access import RemoteAccess
 from tests.lab.ring_bench.report.rows import Sample
-from tests.lab.ring_bench.worker_processes import Job, Workers, cpu_s
+from tests.lab.ring_bench.worker_processes import Workers, cpu_s
 from vsync.errors import VsyncError
-from vsync.testing.local_cluster import LocalCluster
+
+K = TypeVar("K", bound=Hashable)
+Loads = Mapping[str, Load]  #: by their rows
 
 WARM_UP = Load("lock", callers=15)
 JAVA_WARM_UP = 15  #: times as long, because Java compiles its code meanwhile
 LEAD_IN = 0.15  #: the share of a turn that is added before it, and not counted
+SETTLE_S = 2.2  #: after a setup; for 2 s, a new dictionary makes all nodes report each write to each other
 
 _turn_numbers = itertools.count()
 
 
 class System:
-    """The programs of one system. Their servers are either ``cluster`` or ``server``, or are embedded."""
+    """The programs of one system, and its servers."""
 
-    def __init__(self, workers: Workers, cluster: LocalCluster | None = None, server: Server | None = None) -> None:
-        self._workers, self._cluster = workers, cluster
-        self._pids = [node.pid for node in cluster.nodes] if cluster else server.pids if server else []
+    def __init__(self, workers: Workers, servers: Servers) -> None:
+        self._workers, self._servers = workers, servers
 
-    def turn(self, load: Load, seconds: float) -> Sample:
+    def turn(self, row: str, load: Load, seconds: float) -> Sample:
         """Return the rate, which is 0 if the system has no recipe. Raises ``VsyncError``."""
-        name = f"turn{next(_turn_numbers)}"
-        for index in range(PROGRAMS):
-            if not self._workers.ask(index, "begin", load, name, index == 1):
+        name, programs = f"turn{next(_turn_numbers)}", len(self._workers.pids)
+        for index in range(programs):
+            has_background = index > 0 if load.is_everywhere else index == 1
+            if not self._workers.ask(index, "begin", load, row, name, has_background):
                 return Sample(0)
-        for index in range(PROGRAMS):
-            callers = len(range(index, load.callers, load.programs)) if index < load.programs else 0
+        for index in range(programs):
+            callers = sum(number % (load.programs or programs) == index for number in range(load.callers))
             self._workers.ask(index, "prepare", callers)
-        messages, cpu = self._messages(), self._cpu_s()
+        sent_before, cpu = self._sent(), self._cpu_s()
         start = time.monotonic() + 0.01 + load.callers * 0.0002  # all callers have woken up by then
         counted = start if load.repeats else start + load.hold_s + LEAD_IN * seconds * load.length
         end = counted + seconds * load.length
         records: list[Record] = self._workers.each("run", start, end)
-        cpu, messages = self._cpu_s() - cpu, self._messages() - messages
+        cpu, sent = self._cpu_s() - cpu, self._sent()
         self._workers.each("end")
         check(load, records)
         times = [at for record in records for at in record.finished]
@@ -72,15 +68,19 @@ class System:
             counted, end = start, max(times)
         rate = sum(counted <= at <= end for at in times) * load.weight / (end - counted)
         total = len(times) * load.weight
-        return Sample(rate, cpu_us=cpu * 1e6 / total, messages=messages / total if self._cluster else None)
+        return Sample(
+            rate, cpu_us=cpu * 1e6 / total, **{key: (sent[key] - sent_before[key]) / total for key in sent}
+        )
 
     def _cpu_s(self) -> float:
-        return self._workers.cpu_s() + sum(map(cpu_s, self._pids))
+        return self._workers.cpu_s() + sum(map(cpu_s, self._servers.pids))
 
-    def _messages(self) -> int:
-        if self._cluster is None:
-            return 0
-        return sum(sent_by(status) for status in map(self._cluster.status, self._cluster.names) if status)
+    def _sent(self) -> dict[str, int]:
+        """Return what our daemons have sent, by the fields of ``Sample``."""
+        if (cluster := self._servers.cluster) is None:
+            return {}
+        found = [status for status in map(cluster.status, cluster.names) if status]
+        return {"messages": sum(map(sent_by, found)), "frames": sum(each["io"]["frames_sent"] for each in found)}
 
 
 def check(load: Load, records: Sequence[Record]) -> None:
@@ -96,44 +96,47 @@ def check(load: Load, records: Sequence[Record]) -> None:
 
 def rates(options: Options) -> Iterator[Line]:
     """Yield the lines of the selected loads. Raises ``VsyncError``."""
-    for durable, directory in (False, options.memory), (True, options.disk):
-        loads = {row: load for row, load in LOADS.items() if load.durable == durable and options.wants(row)}
-        if not loads:
-            continue
-        with data_in(directory), ExitStack() as stack:
-            systems = dict(_start(stack, options))
-            for name, system in systems.items():
-                system.turn(WARM_UP, options.turn_s * (JAVA_WARM_UP if name == ZOOKEEPER else 1))
-            for row, load in loads.items():
-                entrants = {name: partial(system.turn, load, options.turn_s) for name, system in systems.items()}
-                yield from lines(row, RATE, rates_in_turns(entrants, options.rounds))
+    selected = {row: load for row, load in LOADS.items() if options.wants(row, row in USUAL_LOADS)}
+    for loads in _grouped(selected, lambda row, load: load.is_isolated and row).values():
+        with ExitStack() as stack:
+            names = _taking_part(loads, options)
+            servers = {name: start_servers(stack, name, options) for name in names}
+            for count, alike in _grouped(loads, lambda row, load: max(load.programs, options.nodes)).items():
+                yield from _with_programs(count, alike, servers, options)
 
 
-@contextmanager
-def data_in(directory: Path) -> Iterator[None]:
-    """Let the servers that start in this block keep their data below ``directory``."""
-    with patch("tempfile.tempdir", str(directory)):
-        yield
+def _with_programs(count: int, loads: Loads, servers: Mapping[str, Servers], options: Options) -> Iterator[Line]:
+    with ExitStack() as stack:
+        systems = {
+            name: System(stack.enter_context(servers[name].programs(count)), servers[name])
+            for name in _taking_part(loads, options)
+        }
+        for name, system in systems.items():
+            is_java = name in PEERS and PEERS[name].service == ZOOKEEPER
+            system.turn("warm-up", WARM_UP, options.turn_s * (JAVA_WARM_UP if is_java else 1))
+        for row, load in loads.items():
+            turns = {name: partial(systems[name].turn, row) for name in _taking_part({row: load}, options)}
+            for turn, setup in itertools.product(turns.values(), load.setup):
+                turn(setup, options.turn_s)
+            if load.setup:
+                time.sleep(SETTLE_S)
+            entrants = {name: partial(turn, load, options.turn_s) for name, turn in turns.items()}
+            yield from lines(row, RATE, rates_in_turns(entrants, options.rounds))
 
 
-def _start(stack: ExitStack, options: Options) -> Iterator[tuple[str, System]]:
-    def workers(jobs: Iterator[Job]) -> Workers:
-        return stack.enter_context(Workers(jobs))
+def _taking_part(loads: Loads, options: Options) -> list[str]:
+    """Return the selected systems that take part in any of the loads."""
 
-    for name in options.systems:
-        if name in PEERS:
-            server = stack.enter_context(Server(PEERS[name]))
-            body = programs.as_etcd if name == ETCD else programs.as_zookeeper
-            yield name, System(workers((body, (server.ports,)) for _ in range(PROGRAMS)), server=server)
-        elif name == EMBEDDED:
-            files = stack.enter_context(closing(LocalCluster(PROGRAMS)))
-            yield name, System(workers((programs.as_node, (node.config,)) for node in files.nodes))
-        else:
-            # Each interface has its own daemons, so that the names and sessions of another cannot slow it down.
-            tree = options.base if name == BASE and options.base else OWN_TREE
-            cluster = CheckoutCluster(tree)
-            address = RemoteAccess(cluster).url if name == REMOTE else None
-            stack.enter_context(cluster)
-            stack.enter_context(library_of(tree))
-            urls = [address(node.name) if address else node.url for node in cluster.nodes]
-            yield name, System(workers((programs.as_client, (url, name == ASYNCIO)) for url in urls), cluster)
+    def takes_part(system: str, load: Load) -> bool:
+        if system == EMBEDDED:
+            return load.programs <= options.nodes  # each program is a node
+        return not (load.durable and is_in_memory(system))
+
+    return [system for system in options.systems if any(takes_part(system, load) for load in loads.values())]
+
+
+def _grouped(loads: Loads, key: Callable[[str, Load], K]) -> dict[K, dict[str, Load]]:
+    groups: dict[K, dict[str, Load]] = {}
+    for row, load in loads.items():
+        groups.setdefault(key(row, load), {})[row] = load
+    return groups

@@ -20,8 +20,8 @@ PAUSE_S = 0.005  #: between two locks of a bystander
 
 
 class _User:
-    def __init__(self, lock: Callable[[str], Any], lock_all: Callable[[list[str]], object]) -> None:
-        self._lock, self._lock_all = lock, lock_all
+    def __init__(self, lock_and_release: Callable[[str], None], lock_all: Callable[[list[str]], object]) -> None:
+        self._lock_and_release, self._lock_all = lock_and_release, lock_all
         self._names = (f"orders/{number:012}" for number in itertools.count())
         self._held: list[object] = []
         self._stop = threading.Event()
@@ -48,7 +48,7 @@ class _User:
         times: list[float] = []
         while not (self._stop.wait(PAUSE_S) and times):
             began = time.monotonic()
-            self._lock(f"bystander/{began}").release()
+            self._lock_and_release(f"bystander/{began}")
             times.append((time.monotonic() - began) * 1e6)
         return times
 
@@ -58,7 +58,8 @@ def as_dlm_user(url: str) -> Iterator[Handler]:
     """A client of a daemon."""
     locks = dlm.Client(url)
     yield _User(
-        lambda name: locks.acquire(name, timeout=WAIT_S), lambda names: locks.acquire_all(*names, timeout=WAIT_S)
+        lambda name: locks.acquire(name, timeout=WAIT_S).release(wait=True),
+        lambda names: locks.acquire_all(*names, timeout=WAIT_S),
     ).handle
 
 
@@ -66,4 +67,6 @@ def as_dlm_user(url: str) -> Iterator[Handler]:
 def as_etcd_user(ports: Sequence[int]) -> Iterator[Handler]:
     """A client of etcd's leader."""
     etcd = EtcdGrpc(ports, PAUSE_S)
-    yield _User(etcd.acquire, lambda names: etcd.create(name.encode() for name in names)).handle
+    yield _User(
+        lambda name: etcd.acquire(name).release(), lambda names: etcd.create(name.encode() for name in names)
+    ).handle

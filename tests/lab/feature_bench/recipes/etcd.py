@@ -12,13 +12,19 @@ import os
 import random
 import threading
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager, suppress
+from urllib.parse import urlencode
 
 import grpc
 
-from tests.lab.feature_bench.callers import KEYS, VALUE, WAIT_S, Caller
-from tests.lab.lock_bench.peers.etcd_grpc import EtcdGrpc, key_range
+from tests.lab.feature_bench.callers import VALUE, WAIT_S, Caller
+from tests.lab.feature_bench.loads import KEYS, VALUE_BYTES
+from tests.lab.feature_bench.receipts import Receipts
+from tests.lab.feature_bench.recipes.tooz_groups import ToozGroups
+from tests.lab.lock_bench.peers.certificate import Tls
+from tests.lab.lock_bench.peers.etcd import LEASE_S
+from tests.lab.lock_bench.peers.etcd_grpc import EtcdGrpc, key_range, new_channel
 from tests.lab.lock_bench.peers.protobuf import field, fields, first
 from tests.lab.lock_bench.peers.services import RETRY_S
 
@@ -27,11 +33,15 @@ Admitted = Callable[[Mapping[bytes, None]], Iterable[bytes]]  #: selects the hol
 READER, WRITER = b"/r", b"/w"
 
 
-class Etcd:
+class Etcd(ToozGroups):
     """A program with one connection."""
 
-    def __init__(self, ports: Sequence[int]) -> None:
-        self._etcd = EtcdGrpc(ports, RETRY_S)
+    def __init__(self, ports: Sequence[int], tls: Tls | None) -> None:
+        self._etcd, self._tls = EtcdGrpc(ports, RETRY_S, tls), tls
+        options = {"api_version": "v3", "membership_timeout": LEASE_S}
+        if tls:
+            options |= {"ca_cert": tls.certificate, "cert_cert": tls.certificate, "cert_key": tls.key}
+        self._tooz_url = f"etcd3+{'https' if tls else 'http'}://127.0.0.1:{self._etcd.port}?{urlencode(options)}"
 
     def lock(self, caller: Caller) -> None:
         while caller.again():
@@ -75,9 +85,8 @@ class Etcd:
             self._etcd.transact(*map(_delete, keys))
 
     def connect_and_lock(self, caller: Caller) -> None:
-        options = [("grpc.enable_http_proxy", 0), ("grpc.use_local_subchannel_pool", 1)]
         while caller.again():
-            with grpc.insecure_channel(f"127.0.0.1:{self._etcd.port}", options) as channel:
+            with new_channel(self._etcd.port, self._tls) as channel:
                 lease = first(channel.unary_unary("/etcdserverpb.Lease/LeaseGrant")(field(1, 10)), 2)
                 channel.unary_unary("/v3lockpb.Lock/Lock")(field(1, caller.names()[0].encode()) + field(2, lease))
                 channel.unary_unary("/etcdserverpb.Lease/LeaseRevoke")(field(1, lease))
@@ -130,10 +139,8 @@ class Etcd:
         watch.cancel()
 
     def listen(self, caller: Caller, count: int) -> None:
-        watch = self._etcd.watch(f"{caller.name}/".encode())
-        _follow(watch, lambda response: None)
-        caller.stay()
-        watch.cancel()
+        with self._watching(caller.name):
+            caller.stay()
 
     def once_per(self, caller: Caller, periods_per_call: int) -> None:
         """The record is read again under the lock, because another caller may have run the job meanwhile."""
@@ -148,14 +155,56 @@ class Etcd:
         while caller.again():
             caller.turn.record.numbers.append(self._etcd.add(caller.name))
 
-    def write(self, caller: Caller) -> None:
+    def create_counters(self, caller: Caller, first: int, stop: int) -> None:
         while caller.again():
-            self._etcd.put(f"{caller.name}/{random.randrange(KEYS)}", VALUE)
+            for name in caller.counters(first, stop):
+                self._etcd.add(name)
+
+    def count_any(self, caller: Caller, count: int) -> None:
+        while caller.again():
+            assert self._etcd.add(caller.any_counter(count)) > 1
+
+    def write(self, caller: Caller, size: int = VALUE_BYTES, keys: int = KEYS) -> None:
+        value = os.urandom(size)
+        while caller.again():
+            self._etcd.put(f"{caller.row}/{random.randrange(keys)}", value)
+
+    write_to_all = write
+
+    def follow(self, caller: Caller) -> None:
+        with self._watching(caller.row):
+            caller.stay()
+
+    def notify(self, caller: Caller, members: int) -> None:
+        with closing(Receipts(caller, members)) as receipts:
+            receipts.listen()
+            while caller.again():
+                self._etcd.put(f"{caller.name}/0", b"%d" % caller.operations)
+                receipts.wait()
+
+    def await_changes(self, caller: Caller, members: int) -> None:
+        """Each response has one event, because the writer waits for all members."""
+        with (
+            closing(Receipts(caller, members)) as receipts,
+            self._watching(caller.name, members, lambda response: receipts.note_change()),
+        ):
+            caller.stay()
 
     def read(self, caller: Caller) -> None:
         self._etcd.put(caller.name, VALUE)
         while caller.again():
             assert VALUE in self._etcd.get(caller.name)
+
+    @contextmanager
+    def _watching(
+        self, name: str, count: int = 1, handle: Callable[[bytes], None] = lambda response: None
+    ) -> Iterator[None]:
+        watches = [self._etcd.watch(f"{name}/".encode()) for _ in range(count)]
+        for watch in watches:
+            _follow(watch, handle)
+        yield
+        for watch in watches:
+            watch.cancel()
 
     def _value(self, name: str) -> bytes | None:
         value: bytes | None = first(self._etcd.get(name), 2, 5)

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import os
 import random
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, closing
 from typing import Any
 
 import dlm
 import vsync
-from tests.lab.feature_bench.callers import KEYS, VALUE, WAIT_S, Caller
+from tests.lab.feature_bench.callers import VALUE, WAIT_S, Caller
+from tests.lab.feature_bench.loads import KEYS, VALUE_BYTES
+from tests.lab.feature_bench.receipts import Receipts
+from tests.lab.feature_bench.recipes.tooz_groups import ToozGroups
 
 PERIOD_S = 60
 
@@ -30,15 +34,13 @@ class Ours:
         """Connect, and wait until the cluster grants locks."""
         self._locks, self._groups = self._client(self._target), self._target
         await done((await done(self._locks.acquire("first", timeout=WAIT_S))).release())
-        if self._is_async:
-            self._groups = await vsync.AsyncClient(self._target).open()
-        elif isinstance(self._target, str):
-            self._groups = vsync.connect(self._target)
+        if isinstance(self._target, str):
+            self._groups = await self._connect()
 
     async def lock(self, caller: Caller) -> None:
         while await done(caller.again()):
             held = await done(self._locks.acquire(*caller.names(), timeout=WAIT_S))
-            await done(held.release())
+            await done(held.release(wait=True))
 
     async def contend(self, caller: Caller) -> None:
         await self.read_or_write(caller, 1)
@@ -48,7 +50,7 @@ class Ours:
             mode = dlm.Mode.EX if random.random() < writes else dlm.Mode.PR
             held = await done(self._locks.acquire(caller.name, mode, timeout=WAIT_S))
             await done(caller.hold())
-            await done(held.release())
+            await done(held.release(wait=True))
 
     async def try_lock(self, caller: Caller) -> None:
         while await done(caller.again()):
@@ -57,7 +59,7 @@ class Ours:
     async def keep_locked(self, caller: Caller, mode: dlm.Mode = dlm.Mode.EX) -> None:
         held = await done(self._locks.acquire(caller.name, mode, timeout=WAIT_S))
         await done(caller.stay())
-        await done(held.release())
+        await done(held.release(wait=True))
 
     async def keep_replicated(self, caller: Caller) -> None:
         await self.keep_locked(caller, dlm.Mode.NL)
@@ -67,7 +69,7 @@ class Ours:
         while await done(caller.again()):
             await done(held.convert(dlm.Mode.EX, timeout=WAIT_S))
             await done(held.convert(dlm.Mode.PR, timeout=WAIT_S))
-        await done(held.release())
+        await done(held.release(wait=True))
 
     async def update_value(self, caller: Caller) -> None:
         while await done(caller.again()):
@@ -78,12 +80,12 @@ class Ours:
     async def lock_all(self, caller: Caller, count: int) -> None:
         while await done(caller.again()):
             held = await done(self._locks.acquire_all(*caller.names(count), timeout=WAIT_S))
-            await done(held.release())
+            await done(held.release(wait=True))
 
     async def connect_and_lock(self, caller: Caller) -> None:
         while await done(caller.again()):
             locks = self._client(self._target)
-            await done((await done(locks.acquire(*caller.names(), timeout=WAIT_S))).release())
+            await done((await done(locks.acquire(*caller.names(), timeout=WAIT_S))).release(wait=True))
             await done(locks.close())
 
     async def semaphore(self, caller: Caller, permits: int) -> None:
@@ -91,14 +93,14 @@ class Ours:
         while await done(caller.again()):
             permit = await done(semaphore.acquire(timeout=WAIT_S))
             await done(caller.hold())
-            await done(permit.release())
+            await done(permit.release(wait=True))
 
     async def leave_one_permit(self, caller: Caller, permits: int) -> None:
         semaphore = self._locks.semaphore(caller.name, permits)
         taken = [await done(semaphore.acquire(timeout=WAIT_S)) for _ in range(permits - 1)]
         await done(caller.stay())
         for permit in taken:
-            await done(permit.release())
+            await done(permit.release(wait=True))
 
     async def barrier(self, caller: Caller, parties: int) -> None:
         barrier = self._locks.barrier(caller.name, parties, WAIT_S)
@@ -153,29 +155,79 @@ class Ours:
         while await done(caller.again()):
             caller.turn.record.numbers.append(await done(counter.add()))
 
-    async def write(self, caller: Caller) -> None:
-        async with self._dictionary(caller) as shared:
+    async def create_counters(self, caller: Caller, first: int, stop: int) -> None:
+        while await done(caller.again()):
+            for name in caller.counters(first, stop):
+                await done(self._locks.counter(name).add())
+
+    async def count_any(self, caller: Caller, count: int) -> None:
+        while await done(caller.again()):
+            assert await done(self._locks.counter(caller.any_counter(count)).add()) > 1
+
+    async def write(self, caller: Caller, size: int = VALUE_BYTES, keys: int = KEYS) -> None:
+        value = os.urandom(size)
+        async with self._dictionary(self._groups, caller) as shared:
             while await done(caller.again()):
-                await done(shared.set(random.randrange(KEYS), VALUE))
+                await done(shared.set(random.randrange(keys), value))
+
+    write_to_all = write
+
+    async def follow(self, caller: Caller) -> None:
+        async with self._dictionary(self._groups, caller):
+            await done(caller.stay())
 
     async def read(self, caller: Caller) -> None:
-        async with self._dictionary(caller) as shared:
+        async with self._dictionary(self._groups, caller) as shared:
+            await done(shared.set(0, VALUE))
             while await done(caller.again()):
                 assert await done(shared.get(0)) == VALUE
 
+    async def notify(self, caller: Caller, members: int) -> None:
+        with closing(Receipts(caller, members)) as receipts:
+            receipts.listen()
+            async with self._dictionary(self._groups, caller) as shared:
+                while await done(caller.again()):
+                    await done(shared.set(caller.name, caller.operations))
+                    receipts.wait()
+
+    async def await_changes(self, caller: Caller, members: int) -> None:
+        def on_change(key: object, old: object, new: object) -> None:
+            if key == caller.name:  # a new member is also told of the entries of earlier turns
+                receipts.note_change()
+
+        async with AsyncExitStack() as stack:
+            receipts = stack.enter_context(closing(Receipts(caller, members)))
+            for _ in range(members):
+                client = await self._connect()
+                stack.push_async_callback(_close, client)
+                await stack.enter_async_context(self._dictionary(client, caller, on_change))
+            await done(caller.stay())
+
+    async def _connect(self) -> Any:
+        return await vsync.AsyncClient(self._target).open() if self._is_async else vsync.connect(self._target)
+
     @asynccontextmanager
-    async def _dictionary(self, caller: Caller) -> AsyncIterator[Any]:
-        """All callers of a program use one dictionary, which the last of them closes."""
+    async def _dictionary(self, client: Any, caller: Caller, on_change: Any = None) -> AsyncIterator[Any]:
+        """Open the dictionary of the row, and wait until it is up to date."""
         kind: Any = vsync.AsyncReplicatedDict if self._is_async else vsync.ReplicatedDict
-        shared, users = caller.turn.shared(lambda: (kind(self._groups, caller.name), set[Caller]()))
-        if self._is_async and not users:
+        shared = kind(client, caller.row, on_change=on_change)
+        if self._is_async:
             await shared.open()
-        users.add(caller)
-        await done(shared.set(0, VALUE))
+        await done(shared.get(0, timeout=WAIT_S))
         yield shared
-        users.remove(caller)
-        if not users:
-            await done(shared.close())
+        await _close(shared)
+
+
+class OursWithTooz(Ours, ToozGroups):
+    """tooz needs threads and the address of a daemon."""
+
+    def __init__(self, url: str) -> None:
+        super().__init__(url, is_async=False)
+        self._tooz_url = url.replace("unix://", "vsync://")
+
+
+async def _close(opened: Any) -> None:
+    await done(opened.close())
 
 
 async def _next_message(group: Any) -> bytes:

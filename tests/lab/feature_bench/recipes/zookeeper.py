@@ -3,22 +3,24 @@
 from __future__ import annotations
 
 import logging
+import os
 import random
 import threading
 import time
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from typing import Any
 
 from kazoo.client import KazooClient
-from kazoo.exceptions import BadVersionError, NodeExistsError
+from kazoo.exceptions import NodeExistsError
 
 from tests.lab.feature_bench.callers import VALUE, WAIT_S, Caller
+from tests.lab.feature_bench.loads import KEYS, VALUE_BYTES
+from tests.lab.feature_bench.recipes.tooz_groups import ToozGroups
 from tests.lab.lock_bench.peers.services import RETRY_S
 from vsync.errors import VsyncError
 
 
-class ZooKeeper:
+class ZooKeeper(ToozGroups):
     """A program with one session."""
 
     def __init__(self, ports: Sequence[int]) -> None:
@@ -26,6 +28,7 @@ class ZooKeeper:
         for self._port in ports:
             self._client = self._connect()
             if "Mode: leader" in self._client.command(b"srvr"):
+                self._tooz_url = f"kazoo://127.0.0.1:{self._port}"
                 return
             self._client.stop()
         raise VsyncError("ZooKeeper has no leader")
@@ -106,34 +109,49 @@ class ZooKeeper:
     def ask_for_leader(self, caller: Caller) -> None:
         election = self._client.Election(f"/{caller.name}")
         while caller.again():
+            self._client.sync_async(f"/{caller.name}")
             assert election.contenders()
 
     def once_per(self, caller: Caller, periods_per_call: int) -> None:
         path = self._client.create(f"/{caller.name}")
         while caller.again():
             period = b"%d" % (caller.operations * periods_per_call)
-            if self._client.get(path)[0] != period:
+            if self._latest(path) != period:
                 lock = self._take(self._client, f"{caller.name}/lock")
                 assert self._client.get(path)[0] != period
                 self._set_and_release(path, period, lock)
 
     def count(self, caller: Caller) -> None:
-        """kazoo's counter does the same, but sleeps after a conflict."""
+        """The counter is the version of a znode. kazoo's counter reads, writes, and retries after a conflict."""
         self._client.ensure_path(path := f"/{caller.name}")
         while caller.again():
-            caller.turn.record.numbers.append(self._add(path))
+            caller.turn.record.numbers.append(self._client.set(path, b"").version)
 
-    def write(self, caller: Caller) -> None:
-        path = self._client.create(f"/{caller.name}-", sequence=True)
+    def create_counters(self, caller: Caller, first: int, stop: int) -> None:
         while caller.again():
-            self._client.set(path, VALUE)
+            for name in caller.counters(first, stop):
+                self._client.create(f"/{name}")
+
+    def count_any(self, caller: Caller, count: int) -> None:
+        while caller.again():
+            self._client.set(f"/{caller.any_counter(count)}", b"")
+
+    def write(self, caller: Caller, size: int = VALUE_BYTES, keys: int = KEYS) -> None:
+        """Each caller has one znode, because a znode must be created before it can be set."""
+        path, value = self._client.create(f"/{caller.name}-", sequence=True), os.urandom(size)
+        while caller.again():
+            self._client.set(path, value)
 
     def read(self, caller: Caller) -> None:
-        """A read is only up to date after a ``sync``. Both are sent together."""
         path = self._client.create(f"/{caller.name}", VALUE)
         while caller.again():
-            self._client.sync_async(path)
-            assert self._client.get(path)[0] == VALUE
+            assert self._latest(path) == VALUE
+
+    def _latest(self, path: str) -> bytes:
+        """A read is only up to date after a ``sync``. Both are sent together."""
+        self._client.sync_async(path)
+        value: bytes = self._client.get(path)[0]
+        return value
 
     def _connect(self) -> KazooClient:
         client = KazooClient(f"127.0.0.1:{self._port}")
@@ -150,14 +168,6 @@ class ZooKeeper:
         with self._client.transaction() as transaction:
             transaction.set_data(path, value)
             transaction.delete(lock)
-
-    def _add(self, path: str) -> int:
-        while True:
-            value, stat = self._client.get(path)
-            number = int(value or 0) + 1
-            with suppress(BadVersionError):
-                self._client.set(path, b"%d" % number, stat.version)
-                return number
 
     def _wait_for(self, path: str) -> None:
         created = threading.Event()

@@ -27,15 +27,17 @@ def source_tree(text: str) -> Path:
 
 
 class CheckoutCluster(LocalCluster):
-    """Three daemons that run the code of a source tree, by default with the default transport.
+    """Daemons that run the code of a source tree, by default with the default transport.
 
     Their files spell out this tree's keep time and answer, because another tree may have faster defaults.
     """
 
-    def __init__(self, tree: Path, transport: str | None = None, timing: Mapping[str, int] | None = None) -> None:
+    def __init__(
+        self, tree: Path, transport: str | None = None, timing: Mapping[str, int] | None = None, nodes: int = 3
+    ) -> None:
         timing = {"keep_ms": Timing().keep // 1000, **(timing or {})}
         settings = {"transport": transport} if transport else None
-        super().__init__(settings=settings, timing=timing, answer=DEFAULT_ANSWER)
+        super().__init__(nodes, settings=settings, timing=timing, answer=DEFAULT_ANSWER)
         self.tree = tree.resolve()
 
     def cpu_us(self) -> float:

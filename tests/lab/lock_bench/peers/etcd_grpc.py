@@ -16,12 +16,10 @@ from typing import Any, NamedTuple
 
 from tests.lab.lock_bench.peers.certificate import Tls
 from tests.lab.lock_bench.peers.etcd import LEASE_S, RETRY_S, Etcd
-from tests.lab.lock_bench.peers.protobuf import field
+from tests.lab.lock_bench.peers.protobuf import field, first
 from vsync.errors import VsyncError
 
 _CREATE = 1  # Compare.target: the revision that created the key, which is 0 if the key does not exist
-_VALUE = 3  # another target
-_NUMBER_BYTES = 8
 _TRANSACTION, _DELETE = "/etcdserverpb.KV/Txn", "/etcdserverpb.KV/DeleteRange"
 _OPTIONS = [("grpc.enable_http_proxy", 0)]
 
@@ -30,17 +28,9 @@ class EtcdGrpc:
     """A client of the members at these ports of the loopback. It polls a busy lock every ``retry_s`` seconds."""
 
     def __init__(self, ports: Sequence[int], retry_s: float, tls: Tls | None = None) -> None:
-        import grpc
-
         self._retry_s = retry_s
         self.port = port = leader(ports, tls)
-        address = f"127.0.0.1:{port}"
-        if tls:
-            certificate, key = (Path(file).read_bytes() for file in tls)
-            credentials = grpc.ssl_channel_credentials(certificate, key, certificate)
-            self._channel = grpc.secure_channel(address, credentials, _OPTIONS)
-        else:
-            self._channel = grpc.insecure_channel(address, _OPTIONS)
+        self._channel = new_channel(port, tls)
         self._transaction = self._channel.unary_unary(_TRANSACTION)
         self._delete = self._channel.unary_unary(_DELETE)
         self._range = self._channel.unary_unary("/etcdserverpb.KV/Range")
@@ -80,17 +70,8 @@ class EtcdGrpc:
         return response
 
     def add(self, name: str) -> int:
-        """Add 1 to a number: read it, write it unless it has changed, and repeat that if it has."""
-        key = name.encode()
-        while True:
-            found = self._range(field(1, key))
-            # The value is the last field of the only pair. The count, 1, follows in two bytes.
-            before = found[-2 - _NUMBER_BYTES : -2] if len(found) > 2 + found[1] else b""
-            after = int.from_bytes(before) + 1
-            expected = field(2, _VALUE) + field(3, key) + field(7, before) if before else _is_absent(key)
-            put = field(2, field(1, key) + field(2, after.to_bytes(_NUMBER_BYTES)))
-            if _succeeded(self._transaction(field(1, expected) + field(2, put))):
-                return after
+        """Add 1 to a counter with one write, and return it. The counter is the version of the key."""
+        return (first(self._put(field(1, name.encode()) + field(4, True)), 2, 4) or 0) + 1
 
     def acquire(self, name: str) -> Held:
         """Wait for the lock."""
@@ -133,6 +114,17 @@ class AsyncEtcdGrpc:
                 await self._delete(field(1, name.encode()))
 
 
+def new_channel(port: int, tls: Tls | None = None) -> Any:
+    """Return a channel that shares its connection with no other."""
+    import grpc
+
+    address, options = f"127.0.0.1:{port}", [*_OPTIONS, ("grpc.use_local_subchannel_pool", 1)]
+    if tls is None:
+        return grpc.insecure_channel(address, options)
+    certificate, key = (Path(file).read_bytes() for file in tls)
+    return grpc.secure_channel(address, grpc.ssl_channel_credentials(certificate, key, certificate), options)
+
+
 def new_lease(port: int, seconds: int = LEASE_S, tls: Tls | None = None) -> int:
     """Return the id of a new lease."""
     with closing(Etcd(("127.0.0.1", port), tls=tls, lease_s=seconds)) as member:
@@ -143,7 +135,7 @@ def keep_alive(port: int, lease: int, seconds: int) -> None:
     """Renew a new lease three times in its length, as etcd's client does. Return when it may have expired."""
     import grpc
 
-    channel = grpc.insecure_channel(f"127.0.0.1:{port}", [*_OPTIONS, ("grpc.use_local_subchannel_pool", 1)])
+    channel = new_channel(port)
     renew, expiry = channel.stream_stream("/etcdserverpb.Lease/LeaseKeepAlive"), time.monotonic() + seconds
     while (asked := time.monotonic()) < expiry:
         with suppress(grpc.RpcError):

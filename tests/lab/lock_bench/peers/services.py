@@ -87,13 +87,16 @@ def client_of(peer: str, ports: Sequence[int], tls: Tls | None) -> Acquire:
 
 
 class Server(Opened):
-    """The servers of one peer. ``with`` starts and ends them; ``ports`` are those that clients use."""
+    """The servers of one peer. ``with`` starts and ends them; ``ports`` are those that clients use.
 
-    def __init__(self, peer: str, encrypted: bool = False) -> None:
+    Only etcd and ZooKeeper accept a number of ``nodes``.
+    """
+
+    def __init__(self, peer: str, encrypted: bool = False, nodes: int | None = None) -> None:
         self.peer = peer
         self.ports: list[int] = []
         self.tls: Tls | None = None
-        self._encrypted = encrypted
+        self._encrypted, self._nodes = encrypted, nodes
         self._processes: dict[int, subprocess.Popen[bytes]] = {}
 
     def _open(self, stack: contextlib.ExitStack) -> None:
@@ -104,7 +107,8 @@ class Server(Opened):
         folder = Path(tempfile.mkdtemp(prefix="vsync-peer-"))
         stack.callback(shutil.rmtree, folder, True)
         self.tls = new_identity(folder) if self._encrypted else None
-        self.ports, commands = servers(folder, self.tls) if self.tls else servers(folder)
+        options = {"tls": self.tls, "nodes": self._nodes}
+        self.ports, commands = servers(folder, **{key: value for key, value in options.items() if value})
         self._log, self._commands = folder / "log", dict(zip(self.ports, commands, strict=True))
         for port in self.ports:
             self.start(port)
@@ -182,10 +186,10 @@ def _etcd_grpc_client(ports: Sequence[int], tls: Tls | None = None) -> Acquire:
     return EtcdGrpc(ports, RETRY_S, tls).acquire
 
 
-def _etcd(folder: Path, tls: Tls | None = None) -> Started:
-    ports = free_ports(6)
+def _etcd(folder: Path, tls: Tls | None = None, nodes: int = 3) -> Started:
+    ports = free_ports(2 * nodes)
     addresses = [("127.0.0.1", port) for port in ports]
-    return ports[:3], etcd.commands(folder, addresses[:3], addresses[3:], tls)
+    return ports[:nodes], etcd.commands(folder, addresses[:nodes], addresses[nodes:], tls)
 
 
 def _zookeeper_client(ports: Sequence[int]) -> Acquire:
@@ -196,23 +200,23 @@ def _zookeeper_client(ports: Sequence[int]) -> Acquire:
     return lambda name: _acquired(client.Lock(f"/lock/{name}", "bench"))
 
 
-def _zookeeper(folder: Path) -> Started:
-    ports = free_ports(9)
-    servers = "".join(f"server.{n + 1}=127.0.0.1:{ports[n]}:{ports[n + 3]}\n" for n in range(3))
+def _zookeeper(folder: Path, nodes: int = 3) -> Started:
+    for_clients, for_quorum, for_election = (free_ports(nodes) for _ in range(3))
+    servers = "".join(f"server.{n + 1}=127.0.0.1:{for_quorum[n]}:{for_election[n]}\n" for n in range(nodes))
     jars = ":".join(sorted(glob.glob(f"{JARS}/*.jar")))
     main = "org.apache.zookeeper.server.quorum.QuorumPeerMain"
     commands: list[Sequence[str]] = []
-    for n in range(3):
+    for n in range(nodes):
         data = folder / f"z{n}"
         data.mkdir()
         (data / "myid").write_text(str(n + 1))
         config = folder / f"z{n}.cfg"
         config.write_text(
-            f"tickTime=2000\ninitLimit=10\nsyncLimit=5\ndataDir={data}\nclientPort={ports[n + 6]}\n"
-            f"clientPortAddress=127.0.0.1\nadmin.enableServer=false\n{servers}"
+            f"tickTime=2000\ninitLimit=10\nsyncLimit=5\ndataDir={data}\nclientPort={for_clients[n]}\n"
+            f"clientPortAddress=127.0.0.1\nmaxClientCnxns=0\nadmin.enableServer=false\n{servers}"
         )
         commands.append(["java", "-Xmx512m", "-cp", jars, main, str(config)])
-    return ports[6:], commands
+    return for_clients, commands
 
 
 def _postgres_client(ports: Sequence[int]) -> Acquire:

@@ -31,7 +31,7 @@ class Sample:
 
     ``p50_us`` to ``p999_us``: of single operations. ``cpu_us``: of all our processes, for each operation.
     ``messages``: ordered messages of all nodes, for each operation. ``daemon_cpu_us``, ``token_hops``,
-    ``wakeups``: of all daemons, for each operation.
+    ``wakeups``, ``frames``: of all daemons, for each operation.
     """
 
     value: float
@@ -43,6 +43,7 @@ class Sample:
     daemon_cpu_us: float | None = None
     token_hops: float | None = None
     wakeups: float | None = None
+    frames: float | None = None
 
 
 @dataclass(frozen=True, slots=True)
