@@ -91,6 +91,7 @@ OTHERS = {
     "vsync.store.lineage:LINEAGE_ASIDE": (0x200, TOKEN_KEY),
     "vsync.store.blocks:KEY_BYTES": (32, CATALOG),
     "vsync.types.views:INDEX_BITS": (16, "every member computes the position of a message with it"),
+    "vsync.types.views:LAZY_DATA": (b"\xa4lazy", "nodes recognize a member that takes lazy views by it"),
     "vsync.types.views:MAX_MESSAGE": (1 << 20, "every member must take the largest message of the others"),
     "vsync.types.views:MEMBER_DATA": (
         b"vsync replica 2",

@@ -174,7 +174,7 @@ class Applier:
                 self._reported_at = self._reported_at if self._reported and self._reported[0] == index else link.now
                 self._reported = index, link.view
                 link.tell_others(REPORT, generation, index, len(disputed.raised))
-            if self._may_decide(index, len(disputed.raised)):
+            if link.knows_peers and self._may_decide(index, len(disputed.raised)):
                 self._send_verdict(index, disputed.raised, disputed.results[disputed.raised[0]].error)
 
     def awaited(self) -> list[Process]:

@@ -16,7 +16,7 @@ from vsync.errors import NotConnected, NotMember, RequestFailed
 from vsync.helpers.shapes import COUNT, either, unpacked
 from vsync.helpers.text import one_line
 from vsync.replicas.entries import Entries
-from vsync.types.views import MEMBER_DATA, is_member_data
+from vsync.types.views import LAZY_DATA, MEMBER_DATA, is_member_data
 
 FIRST_PAUSE_S, LONGEST_PAUSE_S = 0.004, 0.25  #: before a request is repeated
 NOTICES_KEPT = 100
@@ -53,8 +53,12 @@ class Peer(NamedTuple):
 
 
 def member_data(version: int, rank: Rank | None) -> bytes:
-    """Return the data with which a member joins the group."""
-    fields = version, rank, (), True  # the library of 0.7.0 demands the third one, and ignores the fourth
+    """Return the data with which a member joins the group.
+
+    It asks for lazy views, unless it has a file: the file of an equal member would be a sign of the state.
+    """
+    lazy = msgpack.unpackb(LAZY_DATA) if rank is None else None
+    fields = version, rank, (), True, lazy  # the library of 0.7.0 demands the third one, and ignores the rest
     return MEMBER_DATA + bytes(msgpack.packb(fields))
 
 
@@ -74,17 +78,30 @@ class Link:
         self.obstacle = ""  #: what the node has last given as its reason for a delay
         self.progress = 0  #: counts the requests that have succeeded
         self.view: View | None = None
-        self.peers: dict[tuple[int, int], Peer] = {}  #: by node and session
+        #: By node and session. Other threads read it, so it is replaced, and never changed. Unless the member
+        #: ``knows_peers``, it is empty, and all peers have the member's own version and no file.
+        self.peers: dict[tuple[int, int], Peer] = {}
         self.notices: deque[tuple[int, str]] = deque(maxlen=NOTICES_KEPT)  #: for the log: level and text
         self.turn = 0  #: Answers count only in the turn in which they were asked for.
 
+    @property
+    def knows_peers(self) -> bool:
+        """False while its views are lazy. The whole view comes before any message, such as its own next hint."""
+        return self.view is not None and bool(self.view.members)
+
     def on_view(self, view: View | None) -> None:
         """Take a view of the group."""
-        self.view, peers, me = view, {}, self.group.me
-        for process in view.members if view is not None else ():
+        knew_peers, self.view, me = self.knows_peers, view, self.group.me
+        if view is None or not view.members:
+            self.peers = {}
+            return
+        peers = self.peers.copy()
+        for process in view.left:
+            peers.pop((process.node, process.session), None)
+        for process in view.joined if knew_peers else view.members:
             key = process.node, process.session
             if key != (me.node, me.session) and process.data is not None and is_member_data(process.data):
-                peers[key] = self.peers.get(key) or _peer(process, process.data)
+                peers[key] = _peer(process, process.data)
         self.peers = peers
 
     def tell_others(self, *fields: object) -> None:

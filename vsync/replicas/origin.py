@@ -117,9 +117,9 @@ class Origin:
     def _resume(self, answer: Answer, known: Place | None, own: Extent | None) -> Step:
         """Continue from the newest of the stored state, and the copies and files of all members."""
         link, stored = self._link, stored_reach(answer)
-        if missing := self.offers.missing():
+        if (missing := self.offers.missing()) or not link.knows_peers:
             link.tell_others(ASK, missing)
-            asked = describe(link.peers[key].process for key in missing)
+            asked = describe(link.peers[key].process for key in missing) or "the other members"
             return Step(waits=f"it has asked {asked} for a newer copy")
         if _is_refuted(answer, [*self.offers.copies(), *filter(None, [own])]):
             stored = stored[0], 0

@@ -58,6 +58,7 @@ MAX_MESSAGE = 1 << 20  #: bytes; the largest message of a program
 MAX_PAYLOAD = MAX_MESSAGE + (1 << 14)  #: the largest that ``submit`` accepts: with what a service adds to it
 REPLICA_DATA = b"vsync replica 1"  #: the data of a replica whose library is too old, and is refused
 MEMBER_DATA = b"vsync replica 2"  #: how the data of a member of a stored state begins
+LAZY_DATA = b"\xa4lazy"  #: how it ends if the member takes lazy views: the text ``lazy`` in msgpack
 INDEX_BITS = 16  #: so a packet holds at most 65,536 messages
 
 

@@ -70,10 +70,9 @@ def test_a_success_is_not_confirmed_while_the_others_could_continue_without_it(n
 def test_a_stopped_member_is_named_and_delays_only_the_first_write_that_raises(nodes, name, monkeypatch):
     with Log().open(nodes[1], name) as writer, Log().open(nodes[2], name) as stopped:
         stopped.sync(WAIT)
-        until(lambda: member_of(writer).link.peers)
         with blocked(stopped):
             future = writer.submit(b"")
-            until(lambda: member_of(writer).applier.is_paused)
+            until(member_of(writer).applier.awaited)
             with pytest.raises(TimeoutError, match=r"waiting for the outcome at .*node 2"):
                 writer.sync(0)
             with monkeypatch.context() as patch:

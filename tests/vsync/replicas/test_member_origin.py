@@ -22,7 +22,7 @@ def extent(reach):
 class Member:
     def __init__(self, path=None):
         self.told = []
-        self.link = SimpleNamespace(peers={}, group=SimpleNamespace(name="s"))
+        self.link = SimpleNamespace(peers={}, knows_peers=True, group=SimpleNamespace(name="s"))
         self.link.tell_others = lambda kind, *_: self.told.append(kind)
         self.origin = Origin(self.link, path and Source(path, "s", 0))
 

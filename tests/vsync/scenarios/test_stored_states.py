@@ -177,6 +177,7 @@ def result(world, program, verb):
 
 @fails_with(
     reverted(origin.Origin._resume, "missing := self.offers.missing()", "missing := []"),
+    reverted(origin.Origin._resume, " or not link.knows_peers", ""),
     reverted(origin.Origin._resume, "if holder is not None and", "if False and"),
 )
 def test_resume_continues_with_the_copy_of_another_member(begin):

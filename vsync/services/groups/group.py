@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 
 from vsync.services.groups.access import Access
 from vsync.services.groups.local_members import Membership, Watch
+from vsync.types.views import is_member_data
 
 Key = tuple[int, int]  #: node and session. A view removes the processes of an incarnation before the next one comes
 #: What a pushed view says besides its members: ``id`` of the ring, ``primary``, ``transitional``, its own id as
@@ -43,8 +44,11 @@ class Group:
     lost: dict[Key, Process] = field(default_factory=dict)  #: by a transitional view; their messages may follow it
     ring: Ring = field(default_factory=dict)  #: of its last view
     local: dict[int, Membership] = field(default_factory=dict)  #: by session: those that were admitted
+    #: Likewise, but those that have not been told of the other members (``table``). They are not in ``local``.
+    lazy: dict[int, Membership] = field(default_factory=dict)
     watches: dict[tuple[int, int], Watch] = field(default_factory=dict)  #: by session and number
     carried: dict[Access, int] = field(default_factory=dict)  #: how many members carry these permissions
+    replica_data: dict[bytes, int] = field(default_factory=dict)  #: how many members of a state have this data
     data_size: int = 0
 
     def add(self, process: Process) -> None:
@@ -59,6 +63,11 @@ class Group:
         process = self.members.pop(key)
         self._count(process, -1)
         return process
+
+    def dismiss(self, session: int) -> None:
+        """Send no further event to a local member."""
+        if local := self.local.pop(session, None) or self.lazy.pop(session, None):
+            local.admitted = False
 
     def listed(self) -> list[dict[str, Any]]:
         """Return the members for a listing."""
@@ -76,5 +85,7 @@ class Group:
     def _count(self, process: Process, step: int) -> None:
         if process.data:
             self.data_size += step * len(process.data)
+            if is_member_data(process.data) and (count := self.replica_data.pop(process.data, 0) + step):
+                self.replica_data[process.data] = count
         if process.access and (count := self.carried.pop(process.access, 0) + step):
             self.carried[process.access] = count
