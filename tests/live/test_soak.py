@@ -34,6 +34,13 @@ def test_a_short_soak(tmp_path, capsys):
 
 
 @pytest.mark.timing
+def test_a_short_soak_with_new_names(tmp_path, capsys):
+    folder = short(tmp_path)
+    assert main(["--new-names", "--seconds", "6", "--folder", str(folder)]) == 0, capsys.readouterr().out
+    assert [bool(path.read_text()) for path in folder.glob("*.rounds")] == [True] * 3
+
+
+@pytest.mark.timing
 def test_a_stuck_waiter_and_a_left_lock_are_found(tmp_path, monkeypatch):
     with Soak(SMALL, short(tmp_path)) as soak, dlm.connect(soak.cluster["a"].url) as locks:
         soak.stuck_s = 0.3

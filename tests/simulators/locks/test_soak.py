@@ -8,7 +8,7 @@ import tracemalloc
 import pytest
 
 from tests.lab.locks.calls import Note, Result, Verb, What
-from tests.lab.locks.soak import main
+from tests.lab.locks.soak import main, new_names
 from tests.lab.locks.soak.board import Board
 from tests.lab.locks.soak.growth import SLACK, Sample, trends
 from tests.lab.locks.soak.plan import PROBLEMS, SAMPLES, SUMMARY, SoakPlan, append
@@ -99,7 +99,14 @@ def test_the_board_shows_who_waits_and_who_only_fails(tmp_path):
     assert (reader.waiting(20), reader.waiting(5), reader.unserved(5)) == ([2], [], [1, 2])
 
 
+@pytest.mark.parametrize(("full_at", "is_good"), [(600, True), (1800, False)])
+def test_with_new_names_the_memory_must_level_off(full_at, is_good):
+    samples = [Sample(second, "node a", 40_000 + 20 * min(second, full_at), 30, 5) for second in range(0, 1800, 2)]
+    assert new_names.judge(samples) == is_good
+
+
 def test_folders_are_not_mixed_up(folder, capsys):
+    assert main(["--new-names", "--folder", str(folder)]) == 2
     assert main(["--mixed", "--folder", str(folder)]) == 2
     assert main(["--judge", str(folder / "missing")]) == 2
     assert len(capsys.readouterr().err.splitlines()) == 2

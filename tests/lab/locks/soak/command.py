@@ -1,7 +1,8 @@
 """``python -m tests.lab.locks.soak``. Exit codes are those of ``tests.lab.locks.storm``.
 
-``--mixed`` runs 200 clients for an hour, and also judges waiters and growth. Without it the command is a storm on
-the loopback with other defaults: many names, busy clients, and no end but 10,000 grants.
+``--mixed`` runs 200 clients for an hour, and also judges waiters and growth. ``--new-names`` uses every feature
+for half an hour, and judges growth. Without these the command is a storm on the loopback with other defaults: many
+names, busy clients, and no end but 10,000 grants.
 """
 
 from __future__ import annotations
@@ -11,9 +12,10 @@ import math
 import signal
 import sys
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
+from tests.lab.locks.soak import new_names
 from tests.lab.locks.soak.faults import NEED_ROOT
 from tests.lab.locks.soak.plan import PROBLEMS, SoakPlan, append
 from tests.lab.locks.soak.run import Soak
@@ -31,7 +33,13 @@ def main(argv: Sequence[str] | None = None) -> int:
     own = argparse.ArgumentParser(PROG, add_help=False)
     own.add_argument("--mixed", action="store_true", help="200 clients of many kinds for an hour; nothing may grow")
     own.add_argument("--judge", type=Path, metavar="FOLDER", help="judge again what --mixed has left there")
+    own.add_argument("--new-names", action="store_true", help="every feature with new names; nothing may grow")
     chosen, _ = own.parse_known_args(argv)
+    if chosen.new_names:
+        args = storm.parse(argv, PROG, [own], seconds=1800.0)
+        if args.nodes < 3 or args.mixed or args.judge or args.rough or args.fault:
+            return _refuse("--new-names needs at least 3 nodes, and takes no --mixed, --judge, --rough or --fault")
+        return _in_folder(args, _new_names)
     if chosen.mixed or chosen.judge:
         args = storm.parse(argv, PROG, [own], pace=4.0, clients=200, names=20, seconds=3600.0)
         return _judge(args.judge) if args.judge else _mixed(args)
@@ -44,6 +52,10 @@ def main(argv: Sequence[str] | None = None) -> int:
 def _mixed(args: argparse.Namespace) -> int:
     if args.nodes < 3 or args.clients < 2 or args.rough or args.fault:
         return _refuse("--mixed needs at least 3 nodes and 2 clients, and takes neither --rough nor --fault")
+    return _in_folder(args, _with_faults)
+
+
+def _in_folder(args: argparse.Namespace, soak: Callable[[argparse.Namespace, Path], int]) -> int:
     folder = Path(args.folder or tempfile.mkdtemp(prefix="soak-")).absolute()
     try:
         folder.mkdir(parents=True, exist_ok=True)
@@ -52,6 +64,23 @@ def _mixed(args: argparse.Namespace) -> int:
     except OSError as error:
         return _refuse(f"{folder} cannot be used: {error.strerror}")
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # if it was ignored by our parent, every exit code would be 0
+    try:
+        return soak(args, folder)
+    except KeyboardInterrupt:
+        print(f"interrupted; what there is lies in {folder}", flush=True)
+        return 130
+
+
+def _new_names(args: argparse.Namespace, folder: Path) -> int:
+    print(f"{args.nodes} nodes on the loopback, in {folder}", flush=True)
+    try:
+        return 0 if new_names.judge(new_names.run(folder, args.nodes, args.seconds)) else 1
+    except VsyncError as error:
+        print(f"BROKEN: {error}")
+        return 1
+
+
+def _with_faults(args: argparse.Namespace, folder: Path) -> int:
     why = "as asked" if args.loopback else missing()
     plan = SoakPlan(
         seed=args.seed, nodes=args.nodes, clients=args.clients, hot=args.names, fast=args.fast, pace=args.pace,
@@ -66,9 +95,6 @@ def _mixed(args: argparse.Namespace) -> int:
             soak.end()
     except VsyncError as error:
         append(folder / PROBLEMS, ["run", str(error)])
-    except KeyboardInterrupt:
-        print(f"interrupted; what there is lies in {folder}", flush=True)
-        return 130
     return _judge(folder)
 
 
