@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from tests.lab.feature_bench import rates
 from tests.lab.feature_bench.__main__ import main as feature_bench
 from tests.lab.lock_bench import checkouts, failover, scale
 from tests.lab.lock_bench.__main__ import main as lock_bench
@@ -48,9 +49,11 @@ def last_row(table):
     return table.strip().splitlines()[-1].split()
 
 
-def test_feature_bench(run):
-    (row,) = run(feature_bench, "--only message -s threads -n 1 --turn 0.02 --json")
-    assert row["value"] > 0
+def test_feature_bench(run, shrink):
+    shrink(rates, SETTLE_S=0)
+    wanted = ["message", "members-everywhere", "notify-10", "counters-1000"]
+    rows = run(feature_bench, f"--only {' --only '.join(wanted)} -s threads -n 1 --turn 0.02 --json")
+    assert [row["row"] for row in rows if row["value"] > 0 and row["frames_per_op"] > 0] == wanted
 
 
 def test_lock_bench(run):
