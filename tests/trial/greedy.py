@@ -2,10 +2,12 @@
 
 It is calm at first. Each line of its input begins or finishes a burst, and it exits when its input is closed.
 
-Calls arrive whether or not earlier ones have returned, and the excess times out.
+Calls arrive whether or not earlier ones have returned, and the excess times out. It also adds to counters and
+writes to a dictionary.
 """
 
 import asyncio
+import contextlib
 import gc
 import json
 import math
@@ -18,6 +20,7 @@ from collections import Counter
 from pathlib import Path
 
 import dlm
+import vsync
 from tests.trial.records import GREEDY, Recorder
 
 TIMEOUT_S = 1
@@ -30,13 +33,17 @@ CONTESTED_NAMES = 3  #: only their grants are recorded, because the verdict coul
 HOLD_S = 0.02
 #: Percentages of the calls. Each word is the end of the name of a method of ``Greedy``.
 CALLS = {"contested": 1, "shared": 44, "new": 40, "conversion": 10, "multi": 5}
+STORES = ("addition", "write")  #: likewise, for the further calls that need the disks
+BURST_STORES = 20  #: per tick. Otherwise there is one per second, which does not overload a slow daemon
+COUNTERS, KEYS = 100, 1000  #: for each library
 
 
 class Greedy:
-    def __init__(self, record, locks, is_old):
-        self._record, self._locks = record, locks
-        self._prefix = f"{GREEDY}-{'old' if is_old else 'new'}"
+    def __init__(self, record, locks, dictionary, prefix):
+        self._record, self._locks, self._dictionary = record, locks, dictionary
+        self._prefix = prefix
         self._tally = Counter()
+        self._confirmed = Counter()  # by kind of store
         self._is_bursting = self._must_exit = False
 
     async def run(self):
@@ -46,10 +53,14 @@ class Greedy:
             while not self._must_exit:
                 for _ in range(BURST_CALLS if self._is_bursting else 1):
                     calls.create_task(self._call())
+                stores = BURST_STORES if self._is_bursting else int(random.random() < TICK_S)
+                for kind in random.choices(STORES, k=stores):
+                    calls.create_task(self._store(kind))
                 await asyncio.sleep(TICK_S)
                 if time.monotonic() >= tallied + TALLY_S:
                     self._record(GREEDY, "tally", grants=self._tally["grants"], timeouts=self._tally["timeouts"])
-                    self._tally, tallied = Counter(), time.monotonic()
+                    self._record(GREEDY, "stored", confirmed=self._confirmed, timeouts=self._tally["late stores"])
+                    self._tally, self._confirmed, tallied = Counter(), Counter(), time.monotonic()
 
     def _read_command(self):
         if os.read(0, 1):
@@ -67,6 +78,25 @@ class Greedy:
             self._tally["timeouts"] += 1
         except dlm.DLMError as error:
             self._record(GREEDY, "error", kind=type(error).__name__, text=str(error))
+
+    async def _store(self, kind):
+        """A timeout raises ``NotConnected`` for an addition that was sent, and for a write during a restart."""
+        began = time.monotonic()
+        try:
+            await getattr(self, f"_store_{kind}")()
+            self._confirmed[kind] += 1
+        except (dlm.DLMError, vsync.VsyncError, TimeoutError) as error:
+            is_late = time.monotonic() >= began + TIMEOUT_S
+            if isinstance(error, TimeoutError) or (is_late and isinstance(error, vsync.NotConnected)):
+                self._tally["late stores"] += 1
+            else:
+                self._record(GREEDY, "error", kind=type(error).__name__, text=str(error))
+
+    async def _store_addition(self):
+        await self._locks.counter(f"{self._prefix}-{random.randrange(COUNTERS)}").add(timeout=TIMEOUT_S)
+
+    async def _store_write(self):
+        await self._dictionary.set(random.randrange(KEYS), os.urandom(100), timeout=TIMEOUT_S)
 
     async def _lock_contested(self):
         name = f"{self._prefix}-{random.randrange(CONTESTED_NAMES)}"
@@ -100,19 +130,29 @@ class Greedy:
         self._record(name, "valid", fence=held.fence, before=before)
 
 
+@contextlib.asynccontextmanager
+async def _member(name):
+    async with vsync.AsyncClient() as client, vsync.AsyncReplicatedDict(client, name) as dictionary:
+        yield dictionary
+
+
 async def main(directory, name, is_old, user):
     """``user`` is ``None`` for a remote client, whose key names its user."""
     assert Path(dlm.__file__).is_relative_to(directory) == is_old, f"the wrong library: {dlm.__file__}"
     record = Recorder(Path(directory), name)
     if user is not None:
         async with dlm.AsyncClient(patience=math.inf) as first, first.lock(name):
-            pass  # loads the modules, which the user may be unable to read
+            # This loads the modules, which the user may be unable to read.
+            await first.counter(GREEDY).add()
+            async with _member(GREEDY) as dictionary:
+                await dictionary.set(0, b"")
         os.setuid(user)
     gc.set_threshold(100_000)  # collections among thousands of waiting calls would limit the rate
-    async with dlm.AsyncClient(name=name, patience=math.inf) as locks:
+    prefix = f"{GREEDY}-{'old' if is_old else 'new'}"
+    async with dlm.AsyncClient(name=name, patience=math.inf) as locks, _member(prefix) as dictionary:
         async with locks.lock(name):
-            pass  # connecting must not count towards a timeout
-        await Greedy(record, locks, is_old).run()
+            await dictionary.size()  # connecting must not count towards a timeout
+        await Greedy(record, locks, dictionary, prefix).run()
 
 
 if __name__ == "__main__":

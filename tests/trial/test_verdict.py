@@ -279,6 +279,15 @@ def test_the_greedy_program_must_recover_when_it_calms_down():
     assert ("greedy-new", GREEDY) in judged(*burst, tally("new", due, 0, 9)).idle_since(CALMING.time)
 
 
+def test_additions_and_writes_of_the_greedy_program_may_time_out_only_in_a_burst():
+    def stored(time):
+        return Record(time, "greedy-new", GREEDY, "stored", {"confirmed": {"write": 50}, "timeouts": 1})
+
+    burst = *BURST, *OVERLOADED, stored(2), CALMING
+    assert (judged(*burst).violations, judged(*burst).counts["writes in greedy bursts"]) == ({}, 50)
+    assert judged(*burst, stored(CALMING.time + CALMING_S + 1)).violations == {"timeout while calm": 1}
+
+
 def test_an_incomplete_record_is_left_for_the_next_read():
     file = io.BytesIO(b'[0, "operator", "", "recovered", {}]\n[1, "oper')
     assert list(new_records(file)) == [operator("recovered")]

@@ -206,6 +206,13 @@ class Verdict:
         if timeouts and record.time > self._calm_from:
             self.violation("timeout while calm", f"{_where(record)}: {timeouts} calls")
 
+    def _on_stored(self, record, confirmed, timeouts):
+        """Additions and writes do not count as grants, because a library sends many writes as one request."""
+        for kind, count in confirmed.items() if self._calm_from == math.inf else ():
+            self.counts[f"{kind}s in greedy bursts"] += count
+        if timeouts and record.time > self._calm_from:
+            self.violation("timeout while calm", f"{_where(record)}: {timeouts} additions or writes")
+
     # The periodic job
 
     def _on_run(self, record, period):

@@ -17,6 +17,7 @@ from tests.lab.locks.swarm.overload.scripts import (
     SECOND,
     Overload,
     draw_overload_script,
+    with_stores,
 )
 from tests.lab.ring.faults.health import LEAST_LEASE, ROTATIONS
 from tests.lab.ring.simulator.options import LinkOptions, Options, scaled
@@ -154,7 +155,7 @@ def draw_short_memory(seed: int) -> Plan:
 def draw_overload(seed: int) -> Plan:
     """Return a run with the settings of ``vsync init``, slow CPUs, and a burst beside a few healthy programs."""
     rng = Random(f"swarm/overload/{seed}")
-    script = draw_overload_script(rng)
+    script = with_stores(draw_overload_script(rng), Random(f"swarm/overload/stores/{seed}"))
     plan = _with_episodes(_with_kept_locks(_draw(seed, rng), rng), rng, planned=True)
     hop = rng.choice([200, 1_000])
     ring = replace(

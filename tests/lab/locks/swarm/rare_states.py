@@ -132,6 +132,8 @@ OVERLOAD_STATES = (
     "try call ended unsent",
     "timeout waited for its turn",
     "conversion in a burst",
+    "addition in a burst",
+    "write in a burst",
     "all waiters queued",
     "program killed while its requests wait",
     "crowd without a quorum",

@@ -1,4 +1,5 @@
 """Seeds in which a greedy user offers slow daemons several times their capacity.
 
-``scripts`` has what a seed draws, ``bursts`` plays it with the ``callers``, and ``order`` watches the nodes.
+``scripts`` has what a seed draws, ``bursts`` plays it with the ``callers`` and a ``dictionary``, and ``order``
+watches the nodes.
 """

@@ -4,7 +4,7 @@ CALM      The view does not change. If the greedy user's node was cut off, that 
 FAIR      Another user's lock and its release take at most ``FAIR_US``. HELD excuses no loss of a lock.
           As the guarantee says, that time begins when the node has sent what gathered while it had no quorum.
 PROGRESS  With the window, locks are granted in each second of the burst, and normally soon after it. A node whose
-          ring has stalled still takes on requests, so that their timeouts run.
+          ring has stalled still takes on requests, so that their timeouts run. A dictionary works after the burst.
 RELEASE   The unsent requests of a single greedy program do not delay its release for as long as a lease.
 WAITERS   All waiters for one name get into the cluster's queue.
 ORDER     The library sends the requests for new locks in the order of their calls.
@@ -25,8 +25,9 @@ from tests.lab.locks.programs.program import Program
 from tests.lab.locks.rules import contents_of
 from tests.lab.locks.swarm.episodes import Episodes, Steps
 from tests.lab.locks.swarm.overload.callers import GREEDY, HOT, PAGE, TAKEN, Greedy, Worker
+from tests.lab.locks.swarm.overload.dictionary import Dictionary
 from tests.lab.locks.swarm.overload.order import NEW_LOCKS, OrderRules
-from tests.lab.locks.swarm.overload.scripts import FAST, SECOND, Overload
+from tests.lab.locks.swarm.overload.scripts import FAST, SECOND, WRITE, Overload
 from tests.lab.locks.swarm.plan import Plan
 from tests.lab.ring.simulator.host import SimNode
 from vsync.testing.evs_views import Violation
@@ -39,6 +40,7 @@ RECOVERY_US = 4 * SECOND
 DRAINED_US = 60 * SECOND  #: calls without a timeout may need so long
 LEFT_US = 20 * SECOND  #: more than a lease and the keep time
 _GREEDY_USER, _OTHER_USERS = 1000, 2000
+_SMALL = "small values"
 _LOOK_US = 50_000
 _CROWD_US = 4 * SECOND  #: until the last multi-locks have timed out
 _SETTLING_US = SECOND  #: for a node that has returned to fetch the table and its lease
@@ -53,6 +55,7 @@ class Bursts(Episodes):
         self._clock = world.cluster.scheduler
         self._greedy: list[Greedy] = []
         self._workers: list[Worker] = []
+        self._dictionaries: dict[str, Dictionary] = {}
         self._order: dict[int, OrderRules] = {}
         self._last_handle: dict[int, int] = {}  # by session
         self._is_calm = False  # the view must not change
@@ -91,6 +94,7 @@ class Bursts(Episodes):
             node.limit_cpu(FAST)
         self._start_programs()
         yield SECOND
+        yield from self._await_dictionaries("does not open")
         if script.was_fast:
             self._begin_calls(300, ("patient",))
             yield 2 * SECOND
@@ -101,6 +105,7 @@ class Bursts(Episodes):
         yield self._rng.randint(1, SECOND // 2)
         yield from self._burst()
         yield from self._aftermath()
+        yield from self._close_dictionaries()
         self._is_calm = False
         for worker in self._workers:
             worker.is_done = True
@@ -114,10 +119,13 @@ class Bursts(Episodes):
 
     def _start_programs(self) -> None:
         script = self._script
+        counted: set[tuple[bytes, int]] = set()
         for _ in range(script.programs):
-            self._greedy.append(Greedy(self._start(self._home, _GREEDY_USER, script.are_remote), script.has_window))
+            program = self._start(self._home, _GREEDY_USER, script.are_remote)
+            self._greedy.append(Greedy(program, script.has_window, counted))
             self._greedy[-1].call("patient")  # opens the session
         self._greedy[0].take_first()
+        self._open_dictionary(_SMALL, _GREEDY_USER, script.writers)
         for node in self._nodes:
             self._workers.append(Worker(self._start(node, _OTHER_USERS, remote=self._rng.random() < 0.3)))
         holder = self._start(self._others(self._home)[0], _OTHER_USERS + 1)
@@ -136,7 +144,24 @@ class Bursts(Episodes):
 
     def _begin_calls(self, count: int, kinds: tuple[str, ...]) -> None:
         for _ in range(count):
-            self._rng.choice(self._greedy).call(self._rng.choice(kinds))
+            greedy, kind = self._rng.choice(self._greedy), self._rng.choice(kinds)
+            self._dictionaries[_SMALL].write() if kind == WRITE else greedy.call(kind)
+
+    def _open_dictionary(self, name: str, uid: int, members: int) -> None:
+        if members:
+            self._dictionaries[name] = Dictionary(name, [self._start(self._home, uid) for _ in range(members)])
+
+    def _close_dictionaries(self) -> Steps:
+        for dictionary in self._dictionaries.values():
+            dictionary.write(timeout=None)
+        yield from self._await_dictionaries("takes no write after the burst")
+        for dictionary in self._dictionaries.values():
+            dictionary.close()
+        yield from self._await_dictionaries("cannot be read and closed")
+
+    def _await_dictionaries(self, failure: str) -> Steps:
+        late = Violation("PROGRESS", f"a dictionary {failure}")
+        yield from self._within(DRAINED_US, lambda: not any(d.calls for d in self._dictionaries.values()), late)
 
     def _burst(self) -> Steps:
         script, began = self._script, self._clock.now

@@ -1,6 +1,7 @@
 """The programs of a seed with overload: those of the greedy user, and the workers of other users.
 
-UNSENT  A request whose call has ended is not sent any more, and a try that was never sent does not say "taken".
+UNSENT   A request whose call has ended is not sent any more, and a try that was never sent does not say "taken".
+COUNTER  No two additions to a counter return the same number.
 """
 
 from __future__ import annotations
@@ -27,12 +28,16 @@ PAGE = GREEDY + b"-page"  #: another user holds it in CR, so each conversion is 
 TIMEOUT_S = 1.0
 _CROWD_PERIOD = 3 * SECOND  #: those multi-locks give up together
 _MOST_WAITERS = 150
+_COUNTERS = 3
 
 
 class Greedy:
-    """The calls of one program, each in a task of its own. They release their locks immediately."""
+    """The calls of one program, each in a task of its own. They release their locks immediately.
 
-    def __init__(self, program: Program, has_window: bool) -> None:
+    ``counted`` has the name and the result of each addition of its user.
+    """
+
+    def __init__(self, program: Program, has_window: bool, counted: set[tuple[bytes, int]]) -> None:
         self.program = program
         self.calls = 0  #: in progress
         self.waiters = 0  #: that have begun
@@ -40,7 +45,7 @@ class Greedy:
         self.grants: list[int] = []
         self.release_began: int | None = None  #: that of its first lock, until the node has confirmed it
         self._first: AsyncHandle | None = None
-        self._has_window = has_window
+        self._has_window, self._counted = has_window, counted
         # With unlimited patience, its tries would be repeated faster than the node reads them. A real client that
         # repeats calls always has a window.
         if not has_window and program.client._connection.patience in (None, math.inf):
@@ -109,7 +114,7 @@ class Greedy:
                 await held.release()
         except (Interrupted, errors.LockTimeout, errors.NotConnected, errors.LockLost):
             self._ended[name] = self._clock.now
-            if kind != "waiter" and name not in self._arrived:
+            if kind not in ("waiter", "count") and name not in self._arrived:
                 self._world.met[f"{kind} call ended unsent"] += 1
         self.calls -= 1
 
@@ -146,6 +151,16 @@ class Greedy:
             return await self._do_timed(name)
         self.waiters += 1
         return await self.program.client.acquire(HOT, timeout=None, cache=False)
+
+    async def _do_count(self, name: bytes) -> None:
+        """Half of the additions create a counter. Its name lacks ``GREEDY``, because it stays."""
+        rng = self.program.rng
+        name = b"sum%d" % rng.randrange(_COUNTERS) if rng.random() < 0.5 else name.replace(GREEDY, b"new")
+        total = await self.program.client.counter(name).add(timeout=TIMEOUT_S)
+        if (name, total) in self._counted:
+            raise Violation("COUNTER", f"{self.program}: {name!r} has returned {total} again")
+        self._counted.add((name, total))
+        self._world.met["addition in a burst"] += 1
 
     async def _do_try(self, name: bytes) -> AsyncHandle | None:
         held = await self.program.client.try_lock(name)

@@ -18,11 +18,12 @@ from vsync.service import Service
 from vsync.testing.evs_views import Violation
 
 NEW_LOCKS = frozenset({"lock", "lock_all"})
+_OTHER_WORK = frozenset({"unlock_all", "count", "join", "join_owned", "send", "write", "piece"})
 
 
 def _is_new(verb: str, args: Mapping[str, Any]) -> bool:
     is_conversion = verb == "convert" and bool(args["mode"])
-    return verb in NEW_LOCKS or verb in ("unlock_all", "join", "send") or is_conversion
+    return verb in NEW_LOCKS or verb in _OTHER_WORK or is_conversion
 
 
 class OrderRules:

@@ -32,6 +32,8 @@ _CALLS = (
     ("timed", "patient", "try", "multi", "cancelled", "waiter"), ("waiter", "timed", "timed", "timed"),
 )  # fmt: skip
 CONTENDING = ("crowd", "crowd", "conversion")  #: some seeds add these calls
+WRITE = "write"  #: to a dictionary
+_STORING = (("count",), (WRITE,), ("count", WRITE))  #: likewise
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,13 +46,14 @@ class Overload:
     programs: int
     are_remote: bool
     has_window: bool  #: otherwise they send each request immediately, like ``dlm.Lockspace``
-    calls: tuple[str, ...]  #: each is the end of the name of a method of ``Greedy``
+    calls: tuple[str, ...]  #: each is the end of the name of a method of ``Greedy``, or ``WRITE``
     load: int  #: a multiple of ``capacity``
     duration: int
     clump: int  #: so many calls begin simultaneously
     was_fast: bool  #: an earlier burst has met fast CPUs
     kills: bool  #: one of the programs is killed during the burst
     loses_quorum: bool  #: their node is cut off during the burst
+    writers: int = 0  #: the members of the dictionary that gets the calls ``WRITE``
 
     @property
     def contends(self) -> bool:
@@ -84,3 +87,11 @@ def draw_overload_script(rng: Random) -> Overload:
     )
     is_cheap = script.calls == ("timed",) and script.has_window and not script.loses_quorum
     return replace(script, duration=6 * SECOND) if is_cheap else script  # a collapse may take a few seconds
+
+
+def with_stores(script: Overload, rng: Random) -> Overload:
+    """Let some bursts also add to counters and write to a dictionary. A steady one keeps its stricter rule."""
+    if script.calls != ("timed",) and rng.random() < 0.6:
+        calls = rng.choice(_STORING)
+        script = replace(script, calls=script.calls + calls, writers=rng.choice([1, 3, 10]) * (WRITE in calls))
+    return script
