@@ -109,7 +109,7 @@ def test_folders_are_not_mixed_up(folder, capsys):
     assert main(["--new-names", "--folder", str(folder)]) == 2
     assert main(["--mixed", "--folder", str(folder)]) == 2
     assert main(["--judge", str(folder / "missing")]) == 2
-    assert len(capsys.readouterr().err.splitlines()) == 2
+    assert len(capsys.readouterr().err.splitlines()) == 3
 
 
 @pytest.mark.long
