@@ -86,10 +86,10 @@ async def use_tasks(url: str, label: str, numbers: Iterable[int]) -> None:
 
 def _until_input_is_closed() -> Iterator[int]:
     for number in itertools.count():
-        if select.select([sys.stdin], [], [], 0)[0]:
-            return
         yield number
         print(number, flush=True)
+        if select.select([sys.stdin], [], [], 0)[0]:
+            return
 
 
 if __name__ == "__main__":
