@@ -3,7 +3,7 @@
 It is calm at first. Each line of its input begins or finishes a burst, and it exits when its input is closed.
 
 Calls arrive whether or not earlier ones have returned, and the excess times out. It also adds to counters and
-writes to a dictionary.
+writes to a dictionary. In a burst, it writes large values to a second one, of which it has many members.
 """
 
 import asyncio
@@ -35,12 +35,14 @@ HOLD_S = 0.02
 CALLS = {"contested": 1, "shared": 44, "new": 40, "conversion": 10, "multi": 5}
 STORES = ("addition", "write")  #: likewise, for the further calls that need the disks
 BURST_STORES = 20  #: per tick. Otherwise there is one per second, which does not overload a slow daemon
+LARGE_BYTES = 1_000_000
+MEMBERS = 50  #: that each process has of the dictionary with large values
 COUNTERS, KEYS = 100, 1000  #: for each library
 
 
 class Greedy:
-    def __init__(self, record, locks, dictionary, prefix):
-        self._record, self._locks, self._dictionary = record, locks, dictionary
+    def __init__(self, record, locks, dictionary, crowded, prefix):
+        self._record, self._locks, self._dictionary, self._crowded = record, locks, dictionary, crowded
         self._prefix = prefix
         self._tally = Counter()
         self._confirmed = Counter()  # by kind of store
@@ -50,6 +52,7 @@ class Greedy:
         asyncio.get_running_loop().add_reader(0, self._read_command)
         tallied = time.monotonic()
         async with asyncio.TaskGroup() as calls:
+            calls.create_task(self._write_large_values())
             while not self._must_exit:
                 for _ in range(BURST_CALLS if self._is_bursting else 1):
                     calls.create_task(self._call())
@@ -97,6 +100,15 @@ class Greedy:
 
     async def _store_write(self):
         await self._dictionary.set(random.randrange(KEYS), os.urandom(100), timeout=TIMEOUT_S)
+
+    async def _write_large_values(self):
+        while not self._must_exit:
+            if self._is_bursting:
+                await self._store("large_write")
+            await asyncio.sleep(TICK_S)
+
+    async def _store_large_write(self):
+        await self._crowded.set(0, os.urandom(LARGE_BYTES))
 
     async def _lock_contested(self):
         name = f"{self._prefix}-{random.randrange(CONTESTED_NAMES)}"
@@ -152,7 +164,10 @@ async def main(directory, name, is_old, user):
     async with dlm.AsyncClient(name=name, patience=math.inf) as locks, _member(prefix) as dictionary:
         async with locks.lock(name):
             await dictionary.size()  # connecting must not count towards a timeout
-        await Greedy(record, locks, dictionary, prefix).run()
+        crowded = f"{prefix}-{name.partition('-')[0]}"  # new for each burst, so that opening it is no overload
+        async with contextlib.AsyncExitStack() as stack:
+            members = [await stack.enter_async_context(_member(crowded)) for _ in range(MEMBERS)]
+            await Greedy(record, locks, dictionary, members[0], prefix).run()
 
 
 if __name__ == "__main__":

@@ -209,7 +209,7 @@ class Verdict:
     def _on_stored(self, record, confirmed, timeouts):
         """Additions and writes do not count as grants, because a library sends many writes as one request."""
         for kind, count in confirmed.items() if self._calm_from == math.inf else ():
-            self.counts[f"{kind}s in greedy bursts"] += count
+            self.counts[f"{kind.replace('_', ' ')}s in greedy bursts"] += count
         if timeouts and record.time > self._calm_from:
             self.violation("timeout while calm", f"{_where(record)}: {timeouts} additions or writes")
 

@@ -134,6 +134,7 @@ OVERLOAD_STATES = (
     "conversion in a burst",
     "addition in a burst",
     "write in a burst",
+    "large value for many members",
     "all waiters queued",
     "program killed while its requests wait",
     "crowd without a quorum",

@@ -21,6 +21,7 @@ Input = Callable[[int], None]  #: takes the time
 #: CPU time in µs. A lock with its release costs its own node ``PAIR_US``, and each other node one message.
 INPUT_US, REQUEST_US, MESSAGE_US, REPLY_US = 5, 20, 35, 15
 PAIR_US = 2 * (INPUT_US + REQUEST_US) + MESSAGE_US + REPLY_US
+KIB_US = 1  #: to encode the bytes in a reply or a push, and to copy them into a socket
 TURN_US = 5_000  #: for the requests of clients, and again for those that have waited in the core
 PERIOD_US = 100_000  #: of a quota
 
@@ -63,7 +64,7 @@ class SlowCpu:
 
     def count(self, outputs: list[Any]) -> None:
         """The core has handled an input."""
-        self._cost += INPUT_US + REPLY_US * sum(isinstance(each, Reply | Push) for each in outputs)
+        self._cost += INPUT_US + sum(_cost_of(each.data) for each in outputs if isinstance(each, Reply | Push))
 
     def add(self, work: Input, session: int | None = None) -> None:
         """Queue an input of a session, or else one of the ring."""
@@ -145,3 +146,9 @@ class SlowCpu:
         if sessions:
             self._unread[user] = sessions
         return inputs.popleft()
+
+
+def _cost_of(data: Any) -> int:
+    """Return the µs for a reply or a push with this data."""
+    values = data.values() if isinstance(data, dict) else (data,)
+    return REPLY_US + KIB_US * (sum(len(each) for each in values if isinstance(each, bytes)) // 1024)

@@ -27,7 +27,7 @@ from tests.lab.locks.swarm.episodes import Episodes, Steps
 from tests.lab.locks.swarm.overload.callers import GREEDY, HOT, PAGE, TAKEN, Greedy, Worker
 from tests.lab.locks.swarm.overload.dictionary import Dictionary
 from tests.lab.locks.swarm.overload.order import NEW_LOCKS, OrderRules
-from tests.lab.locks.swarm.overload.scripts import FAST, SECOND, WRITE, Overload
+from tests.lab.locks.swarm.overload.scripts import CROWD, FAST, SECOND, WRITE, Overload
 from tests.lab.locks.swarm.plan import Plan
 from tests.lab.ring.simulator.host import SimNode
 from vsync.testing.evs_views import Violation
@@ -40,7 +40,7 @@ RECOVERY_US = 4 * SECOND
 DRAINED_US = 60 * SECOND  #: calls without a timeout may need so long
 LEFT_US = 20 * SECOND  #: more than a lease and the keep time
 _GREEDY_USER, _OTHER_USERS = 1000, 2000
-_SMALL = "small values"
+_SMALL, _LARGE = "small values", "large values"
 _LOOK_US = 50_000
 _CROWD_US = 4 * SECOND  #: until the last multi-locks have timed out
 _SETTLING_US = SECOND  #: for a node that has returned to fetch the table and its lease
@@ -126,6 +126,7 @@ class Bursts(Episodes):
             self._greedy[-1].call("patient")  # opens the session
         self._greedy[0].take_first()
         self._open_dictionary(_SMALL, _GREEDY_USER, script.writers)
+        self._open_dictionary(_LARGE, _GREEDY_USER + 1, CROWD if script.large_bytes else 0)
         for node in self._nodes:
             self._workers.append(Worker(self._start(node, _OTHER_USERS, remote=self._rng.random() < 0.3)))
         holder = self._start(self._others(self._home)[0], _OTHER_USERS + 1)
@@ -170,6 +171,8 @@ class Bursts(Episodes):
         self._clock.after(self._rng.randint(SECOND, script.duration), self._greedy[0].release_first)
         if script.kills:
             self._clock.after(self._rng.randint(1, script.duration), self._kill)
+        if script.large_bytes:
+            self._dictionaries[_LARGE].write_large(script.large_bytes, began + script.duration)
         pause = int(script.clump * SECOND / (script.load * script.capacity))
         while (left := began + script.duration - self._clock.now) > 0:
             self._begin_calls(script.clump, script.calls)

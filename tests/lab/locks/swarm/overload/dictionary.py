@@ -42,6 +42,10 @@ class Dictionary:
         key = next(self._keys)
         self._start(self._programs[key % len(self._programs)], self._write, key, timeout)
 
+    def write_large(self, size: int, until: int) -> None:
+        """Let a member write one large value after another, until this time."""
+        self._start(self._programs[0], self._write_large, size, until)
+
     def close(self) -> None:
         """Let each member read the dictionary, and leave."""
         for program in self._programs:
@@ -75,6 +79,11 @@ class Dictionary:
             return
         self._confirmed.add(key)
         self._world.met["write in a burst"] += timeout is not None
+
+    async def _write_large(self, program: Program, size: int, until: int) -> None:
+        while program.process.scheduler.now < until:
+            await self._call(program, change("large", bytes(size)), None)
+            self._world.met["large value for many members"] += 1
 
     async def _close(self, program: Program) -> None:
         driver, entries = self._members[program]

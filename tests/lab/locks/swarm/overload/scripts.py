@@ -11,6 +11,7 @@ from tests.lab.locks.swarm.budgets import Budgets
 from tests.lab.ring.simulator.slow_cpu import PAIR_US, CpuOptions
 from vsync.core import overload
 from vsync.ring.ordering import forwarding
+from vsync.services.groups import deferred_work
 from vsync.types import limits
 
 SECOND = 1_000_000
@@ -24,6 +25,7 @@ SCALED: Budgets = {
     "dlm.client.session.core.base_session.FIRST_SIZE": base_session.FIRST_SIZE // SCALE,
     "dlm.node.jobs.WINDOW": jobs.WINDOW // SCALE,
     "vsync.ring.ordering.forwarding.BYTES_UNDER_WAY": forwarding.BYTES_UNDER_WAY // SCALE,
+    "vsync.services.groups.deferred_work.PORTION": deferred_work.PORTION // SCALE,
     "vsync.types.limits.MESSAGES": limits.MESSAGES // SCALE,
     "vsync.types.limits.POSTPONED": limits.POSTPONED // SCALE,
 }
@@ -34,6 +36,7 @@ _CALLS = (
 CONTENDING = ("crowd", "crowd", "conversion")  #: some seeds add these calls
 WRITE = "write"  #: to a dictionary
 _STORING = (("count",), (WRITE,), ("count", WRITE))  #: likewise
+CROWD = 200 // SCALE
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,6 +57,7 @@ class Overload:
     kills: bool  #: one of the programs is killed during the burst
     loses_quorum: bool  #: their node is cut off during the burst
     writers: int = 0  #: the members of the dictionary that gets the calls ``WRITE``
+    large_bytes: int = 0  #: of the values that a second greedy user writes to a dictionary with ``CROWD`` members
 
     @property
     def contends(self) -> bool:
@@ -90,8 +94,10 @@ def draw_overload_script(rng: Random) -> Overload:
 
 
 def with_stores(script: Overload, rng: Random) -> Overload:
-    """Let some bursts also add to counters and write to a dictionary. A steady one keeps its stricter rule."""
+    """Let some bursts also add to counters and write to dictionaries. A steady one keeps its stricter rule."""
     if script.calls != ("timed",) and rng.random() < 0.6:
         calls = rng.choice(_STORING)
         script = replace(script, calls=script.calls + calls, writers=rng.choice([1, 3, 10]) * (WRITE in calls))
+    if script.calls != ("timed",) and rng.random() < 0.3:
+        script = replace(script, large_bytes=rng.choice([100_000, 1_000_000]))
     return script
