@@ -64,6 +64,11 @@ class Group:
         self._count(process, -1)
         return process
 
+    @property
+    def has_remote_members(self) -> bool:
+        """True if another node has a member."""
+        return len(self.members) > len(self.local) + len(self.lazy)
+
     def dismiss(self, session: int) -> None:
         """Send no further event to a local member."""
         if local := self.local.pop(session, None) or self.lazy.pop(session, None):
