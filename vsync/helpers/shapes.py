@@ -24,6 +24,7 @@ from vsync.errors import ConfigError
 
 _ADDRESS = re.compile(r"(?:\[([^\]\s]+)\]|([^\s:\[\]]+)):([0-9]{1,5})")
 _COUNTS = 1 << 64
+_FEW = 4  #: a shorter list is checked faster value by value
 COUNT = range(_COUNTS)
 PAIR = (COUNT, COUNT)  #: such as a ring id, or a member
 
@@ -34,7 +35,7 @@ def fits(value: Any, shape: Any) -> bool:
     if kind is tuple:
         return found in (tuple, list) and _row_fits(value, shape)
     if kind is list:
-        return found in (tuple, list) and _row_fits(value, shape * len(value))
+        return found in (tuple, list) and _all_fit(value, *shape)
     if kind is range:
         return found is int and value in shape
     if kind is dict:
@@ -42,6 +43,22 @@ def fits(value: Any, shape: Any) -> bool:
     if kind is type:
         return found is shape
     return value is None if shape is None else bool(shape(value))
+
+
+def _all_fit(values: Any, shape: Any) -> bool:
+    """A long list is checked by columns, which needs no call for most values."""
+    kind = type(shape)
+    if len(values) > _FEW:
+        if kind is type:
+            return {*map(type, values)} == {shape}
+        if kind is range:
+            return {*map(type, values)} == {int} and all(map(shape.__contains__, {*values}))
+        if kind is tuple and ... not in shape:
+            are_rows = {*map(type, values)} <= {tuple, list} and {*map(len, values)} == {len(shape)}
+            return are_rows and all(map(_all_fit, zip(*values, strict=True), shape))
+        if callable(shape):
+            return all(map(shape, values))
+    return _row_fits(values, [shape] * len(values))
 
 
 def _row_fits(row: Any, shapes: Any) -> bool:

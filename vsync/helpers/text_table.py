@@ -13,7 +13,8 @@ import unicodedata
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
-from itertools import zip_longest
+from itertools import repeat, zip_longest
+from typing import Any
 
 from vsync.helpers.text import one_line
 
@@ -62,7 +63,7 @@ def show(
     A terminal gets what fits, and a line that says what is missing. The ``spare`` columns are left out first, in
     their order. Long text is cut, but in the ``wrap`` columns it goes on in the next line.
     """
-    whole = _columns(columns, [[_text(cell) for cell in row] for row in rows], wrap, numbers_right)
+    whole = _columns(columns, rows, wrap, numbers_right)
     if not sys.stdout.isatty():
         print("\n".join(lines(whole)))
         return
@@ -75,7 +76,7 @@ def show(
 
 def show_all(columns: Sequence[str], rows: Sequence[Sequence[object]]) -> None:
     """Print a table that is costly to make again. Columns for which a terminal has no room follow below."""
-    whole = _columns(columns, [[_text(cell) for cell in row] for row in rows], columns, True)
+    whole = _columns(columns, rows, columns, True)
     if not sys.stdout.isatty():
         print("\n".join(lines(whole)))
         return
@@ -99,13 +100,21 @@ def _print_on_terminal(columns: Sequence[Column]) -> None:
 
 
 def _columns(
-    titles: Sequence[str], rows: Sequence[Sequence[str]], wrap: Sequence[str], right: bool
+    titles: Sequence[str], rows: Sequence[Sequence[object]], wrap: Sequence[str], right: bool
 ) -> list[Column]:
     found = []
-    for cells in zip(titles, *rows, strict=True):
-        numeric = bool(rows) and all(map(_is_number, cells[1:]))
-        found.append(Column(cells, numeric, right=numeric and right, wraps=cells[0] in wrap))
+    for title, values in zip(titles, zip(*rows, strict=True) if rows else [()] * len(titles), strict=True):
+        cells = _texts(values)
+        numeric = bool(rows) and all(map(_is_number, dict.fromkeys(cells)))
+        found.append(Column((title, *cells), numeric, right=numeric and right, wraps=title in wrap))
     return found
+
+
+def _texts(values: Sequence[Any]) -> Sequence[str]:
+    """Most columns are plain text already, which takes no call for each cell to find out."""
+    if {*map(type, values)} == {str} and one_line(joined := "".join(values)) == joined:
+        return values
+    return list(map(_text, values))
 
 
 def _missing(whole: Sequence[Column], kept: Sequence[Column]) -> str:
@@ -210,7 +219,7 @@ def lines(columns: Sequence[Column]) -> Iterator[str]:
     """Yield the lines of the table, the titles first."""
     if all(column.width == column.needed or not column.wraps for column in columns):
         padded = map(_all_padded, columns)
-        yield from (GAP.join(row).rstrip() for row in zip(*padded, strict=True))
+        yield from map(str.rstrip, map(GAP.join, zip(*padded, strict=True)))
         return
     for row in zip(*(column.cells for column in columns), strict=True):
         for line in zip_longest(*map(_wrapped, row, columns), fillvalue=""):
@@ -226,8 +235,7 @@ def _wrapped(cell: str, column: Column) -> list[str]:
 def _all_padded(column: Column) -> list[str]:
     if column.width < column.needed or not all(map(str.isascii, column.cells)):
         return [_padded(cell, column) for cell in column.cells]
-    pad = str.rjust if column.right else str.ljust
-    return [pad(cell, column.width) for cell in column.cells]
+    return list(map(str.rjust if column.right else str.ljust, column.cells, repeat(column.width)))
 
 
 def _padded(cell: str, column: Column) -> str:
