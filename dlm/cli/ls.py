@@ -16,6 +16,7 @@ from dlm.cli.node_requests import find_node
 from dlm.cli.output import fresh_option, in_space, json_option, print_json, print_locks, print_table
 from dlm.cli.recipe_state import folded
 from dlm.client.session import inspection
+from dlm.types.locks import whole
 from dlm.types.names import name_bytes, name_text
 from dlm.types.recipe_names import ELECTION, SEMAPHORE, in_recipe_terms
 from dlm.types.why import Withheld
@@ -75,7 +76,7 @@ def ls(
             table = [] if as_json else list(folded(locks, names[:limit], bool(whose or limit), fresh))
         nodes = {} if as_json else node_names(locks._latest_session.channel)
     if as_json:
-        found = _waits_json(answer) if waiting else {"locks": [info.to_json() for info in names[:limit]]}
+        found = _waits_json(answer) if waiting else {"locks": [whole(row).to_json() for row in names[:limit]]}
         print_json(**found, waiting=[each.to_json() for each in reasons])
     else:
         if waiting:

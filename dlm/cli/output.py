@@ -12,6 +12,7 @@ import click
 
 import dlm
 from dlm.client.session import inspection
+from dlm.types.locks import ShortRow, whole
 from dlm.types.names import NO_NAMES, name_bytes, name_text
 from vsync.flows.flow import run
 from vsync.helpers.json_output import json_text
@@ -19,6 +20,7 @@ from vsync.helpers.text import as_word, duration, process_text
 from vsync.helpers.text_table import say, show
 
 LOCK_COLUMNS = ("RESOURCE", "MODE", "HOLDERS", "WAITERS", "FENCE", "VALUE", "PROGRAMS")
+_NAME, _FENCE = LOCK_COLUMNS.index("RESOURCE"), LOCK_COLUMNS.index("FENCE")
 
 json_option = click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 fresh_option = click.option(
@@ -40,9 +42,20 @@ def print_json(**content: Any) -> None:
     click.echo(json_text(content))
 
 
-def print_locks(rows: Iterable[tuple[dlm.LockInfo, str | None]], nodes: Mapping[int, str]) -> None:
+def print_locks(rows: Iterable[tuple[dlm.LockInfo | ShortRow, str | None]], nodes: Mapping[int, str]) -> None:
     """Print the table of ``dlm ls``. A recipe's row comes with its kind. ``nodes`` has the names of nodes by id."""
-    print_table(LOCK_COLUMNS, (_lock_cells(row, nodes, kind) for row, kind in rows), spare=("VALUE", "FENCE"))
+    table = []
+    by_holder: dict[tuple[Any, ...], list[str]] = {}  # the short rows of one holder differ in only two cells
+    for row, kind in rows:
+        if isinstance(row, ShortRow):
+            if (holder := row[row.HOLDER]) not in by_holder:
+                by_holder[holder] = list(map(_text, _lock_cells(whole(row), nodes)))
+            cells = by_holder[holder].copy()
+            cells[_NAME], cells[_FENCE] = name_text(row.name), str(row.fence)
+        else:
+            cells = list(map(_text, _lock_cells(row, nodes, kind)))
+        table.append(cells)
+    show(LOCK_COLUMNS, table, spare=("VALUE", "FENCE"), numbers_right=False)
 
 
 def print_recorded_locks(rows: Iterable[dlm.LockInfo]) -> None:

@@ -11,6 +11,7 @@ from dlm.cli.output import HoldAges
 from dlm.recipes import by_name
 from dlm.recipes.by_name import Named
 from dlm.recipes.election import LEADER_HEAD
+from dlm.types.locks import ShortRow, whole
 from dlm.types.names import name_text
 from dlm.types.recipe_names import COUNTER, ELECTION, JOB, SEMAPHORE, gate_of
 from vsync.flows.flow import run
@@ -63,17 +64,18 @@ def to_json(recipe: Named) -> dict[str, Any]:
 
 
 def folded(
-    locks: dlm.Client, rows: Sequence[dlm.LockInfo], is_filtered: bool, fresh: bool
-) -> Iterator[tuple[dlm.LockInfo, str | None]]:
+    locks: dlm.Client, rows: Sequence[dlm.LockInfo | ShortRow], is_filtered: bool, fresh: bool
+) -> Iterator[tuple[dlm.LockInfo | ShortRow, str | None]]:
     """Yield the rows of ``dlm ls``, with one row for all locks of a semaphore or an election, and its kind."""
-    recipes = {row.name for row in rows if row.value and by_name.identify(row)[0] in (ELECTION, SEMAPHORE)}
+    recipes = {row.name for row in rows if row.value and by_name.identify(whole(row))[0] in (ELECTION, SEMAPHORE)}
     permits: dict[bytes | None, list[dlm.LockInfo]] = {}
     for row in rows if recipes else ():
-        permits.setdefault(gate_of(row.name), []).append(row)
+        if (gate := gate_of(row.name)) in recipes:
+            permits.setdefault(gate, []).append(whole(row))
     for row in rows:
         if row.name in recipes:
-            listed = permits.get(row.name, ())
-            recipe = run(by_name.complete(locks, row, fresh)) if is_filtered else by_name.assemble(row, listed)
+            info, listed = whole(row), permits.get(row.name, ())
+            recipe = run(by_name.complete(locks, info, fresh)) if is_filtered else by_name.assemble(info, listed)
             yield _as_row(recipe), recipe.kind
         elif not recipes or gate_of(row.name) not in recipes:
             yield row, None

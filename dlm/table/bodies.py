@@ -136,7 +136,7 @@ class Count(NamedTuple):
     start: int  #: the value of a counter that does not exist
     uid: int
     is_operator: bool
-    quota: int  #: how many counters this user may have
+    quota: int  #: how many counters this user may have, as its node has computed from the free bytes
     view_seq: int
     view_rep: int
 
@@ -344,6 +344,7 @@ class Question(NamedTuple):
     wanted: tuple[tuple[int, Sequence[bytes]], ...]  #: node, keys
     pid: int = 0
     may_deflate: bool = False
+    short: bool = False  #: the answers may have short rows
 
 
 class Answer(NamedTuple):

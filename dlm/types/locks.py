@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from enum import IntEnum, IntFlag
+from operator import itemgetter
 from typing import Any, ClassVar
 
 from dlm.protocol.modes import COMPATIBLE
@@ -239,6 +240,29 @@ class LockInfo(Row):
         found = [one for one in holding if one.mode is not None and not COMPATIBLE[one.mode][asked]]
         found += queue[:at]
         return tuple(one for one in dict.fromkeys(found) if one is not queue[at])
+
+
+class ShortRow(tuple[Any, ...]):
+    """The usual name in a long list: it is private, and has one ordinary lock and an empty, valid value block.
+
+    The fields are the name, and the lock's handle, fence, ``since_us``, node, session, mode, pid and program.
+    """
+
+    __slots__ = ()
+
+    HOLDER = slice(4, None)  #: the fields that many locks have in common
+    value = b""
+    name, fence = property(itemgetter(0)), property(itemgetter(2))
+
+
+def whole(row: LockInfo | ShortRow) -> LockInfo:
+    """Return what the node's complete row would have given."""
+    if isinstance(row, LockInfo):
+        return row
+    name, handle, fence, since_us, node, session, number, pid, program = row
+    mode = Mode(number)
+    holder = Holder(node, session, handle, pid, program, mode, None, fence, since_us)
+    return LockInfo(name, "private", node, mode, (holder,), (), (), fence, True, b"")
 
 
 class LockReport:

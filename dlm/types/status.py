@@ -135,6 +135,10 @@ class NameRow(TypedDict):
     value: NotRequired[bytes | None]
 
 
+#: In place of a ``NameRow``, for a client that asks for it: see ``dlm.types.locks.ShortRow``.
+ShortNameRow = tuple[bytes, int, int, int, int, int, int, int, str]
+
+
 class NameSummary(TypedDict):
     """The reply to ``summary``."""
 

@@ -11,9 +11,9 @@ from dlm.client.session.handle import LockHandle
 from dlm.client.session.lock_client import LockClient
 from dlm.client.session.requests import LockRequest
 from dlm.client.session.session import Session
-from dlm.errors import NotHeld
+from dlm.errors import InvalidRequest, NotHeld
 from dlm.types.history import HeldAt, NameHistory
-from dlm.types.locks import Flag, Holder, LockInfo, Mode
+from dlm.types.locks import Flag, Holder, LockInfo, Mode, ShortRow, whole
 from dlm.types.names import name_bytes
 from dlm.types.recipe_names import recipe_of
 from dlm.types.why import Why, Withheld
@@ -66,28 +66,32 @@ async def ls(
     Raises:
         ~dlm.NoQuorum: ``fresh`` is true and the node is not in the primary view.
     """
-    return await find(self, prefix, limit, fresh, {})
+    return list(map(whole, await find(self, prefix, limit, fresh, {})))
 
 
 async def find(
     self: LockClient[Any], prefix: str | bytes, limit: int | None, fresh: bool, whose: Mapping[str, int]
-) -> list[LockInfo]:
-    """Return what ``ls`` returns. ``whose`` is empty, or selects by ``node`` and ``pid``; 0 is any."""
-    found: list[LockInfo] = []
+) -> list[LockInfo | ShortRow]:
+    """Return the rows of ``ls``. ``whose`` is empty, or selects by ``node`` and ``pid``; 0 is any."""
+    found: list[LockInfo | ShortRow] = []
     after = b""
     selection = {**whose, "fresh": bool(fresh)} if whose or fresh else {}
     args: dict[str, Any] = {"prefix": name_bytes(prefix), **selection}
     pages = _Pages(self, "find" if selection else "ls")
     while limit is None or len(found) < limit:  # a long list comes in several replies
         rows = await pages.get({**args, "limit": LS_PAGE if limit is None else limit - len(found)})
-        page = {name: row for row in rows if (name := name_bytes(row["name"])) > after}
+        names = [name_bytes(row["name"]) if isinstance(row, dict) else row[0] for row in rows]
+        page = {name: row for name, row in zip(names, rows, strict=True) if name > after}
         if not page:
             break
         after = args["after"] = max(page)
         if limit is None:
             await pages.ask_ahead({**args, "limit": LS_PAGE})
-        infos = [await _completed(self, LockInfo._from_row(page[name]), fresh) for name in sorted(page)]
-        found += [info for info in infos if info and (not whose or _is_of(info, whose))]
+        for name in sorted(page):
+            if not isinstance(row := page[name], dict):
+                found.append(ShortRow(row))
+            elif (info := await _completed(self, LockInfo._from_row(row), fresh)) and _is_of(info, whose):
+                found.append(info)
     return found
 
 
@@ -97,18 +101,27 @@ class _Pages:
     def __init__(self, client: LockClient[Any], verb: str) -> None:
         self._client, self._verb = client, verb
         self._ahead: dict[Session, Reply] = {}
+        self._form = {"short": True}
 
     async def ask_ahead(self, args: Mapping[str, Any]) -> None:
         """Send the request of the next ``get``."""
 
         async def ask(session: Session) -> None:
-            self._ahead = {session: session.request(self._verb, {"space": session.space, **args})}
+            self._ahead = {session: session.request(self._verb, {"space": session.space, **args, **self._form})}
 
         await self._client._attempt(ask)
 
     async def get(self, args: Mapping[str, Any]) -> Any:
         """Return the rows of a page. A new session asks again."""
+        try:
+            return await self._get({**args, **self._form})
+        except InvalidRequest as error:
+            if error.code != "unknown_argument":
+                raise
+        self._form = {}  # a daemon of 0.7.0 has no short rows
+        return await self._get(args)
 
+    async def _get(self, args: Mapping[str, Any]) -> Any:
         async def rows(session: Session) -> Any:
             if (reply := self._ahead.pop(session, None)) is not None:
                 return await session.answer(reply)
@@ -119,9 +132,9 @@ class _Pages:
 
 def _is_of(info: LockInfo, whose: Mapping[str, int]) -> bool:
     """The node cannot select among the locks that ``_completed`` finds. It selects a gate by its permits."""
-    locks = (*(info.holders or ()), *(info.converting or ()), *(info.waiters or ()))
-    if info.state == "shared" and recipe_of(info.name, info.value, ()):
+    if not whose or (info.state == "shared" and recipe_of(info.name, info.value, ())):
         return True
+    locks = (*(info.holders or ()), *(info.converting or ()), *(info.waiters or ()))
     return not locks or any(whose["node"] in (0, one.node) and whose["pid"] in (0, one.pid) for one in locks)
 
 

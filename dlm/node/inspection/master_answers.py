@@ -13,13 +13,14 @@ from dlm.node.locks.cached_locks import CachedLocks, Uses
 from dlm.table.copies.table_copy import Replica
 from dlm.table.grants.resource import Key, Resource
 from dlm.table.names.directory import DirectoryEntry, Placement
-from dlm.types.status import LockRow, NameRow
+from dlm.table.names.packing import only_lock
+from dlm.types.status import LockRow, NameRow, ShortNameRow
 
 ANSWER_BYTES = 1 << 16  #: of one message, unless its first name needs more
 
 #: A name; its row if it is private and has locks; if it is shared, when this node's locks were requested.
 #: Cached locks of a shared name that were used again are in a row instead, so every question asks for them.
-Answer = tuple[bytes, NameRow | None, Sequence[tuple[Key, int]] | None]
+Answer = tuple[bytes, NameRow | ShortNameRow | None, Sequence[tuple[Key, int]] | None]
 
 
 class Answers:
@@ -30,21 +31,34 @@ class Answers:
         self._cached = cached
         self.looked = 0  #: at so many names and locks so far
 
-    def about(self, keys: Iterable[bytes], began: int, pid: int) -> list[Answer]:
+    def about(self, keys: Iterable[bytes], began: int, pid: int, short: bool = False) -> list[Answer]:
         """Return the answers that this node can give now, as many as fit into one message.
 
         With ``pid`` a private name counts as free unless that process has a lock on it.
         """
         found: list[Answer] = []
-        size = 0
+        size, peek = 0, self._replica.table.peek
+        answer: Answer | None
         for key in keys if self._replica.open else ():
-            answer = self._answer(key, began, pid)
-            if answer is not None:
+            if short and (entry := peek(key)) and (row := self.short_row(key, entry)):
+                answer = key, row, None
+                size += len(key) + listing.short_size(row)
+            elif answer := self._answer(key, began, pid):
                 size += listing.size(answer)
-                if found and size > ANSWER_BYTES:
-                    break
-                found.append(answer)
+            else:
+                continue
+            if found and size > ANSWER_BYTES:
+                break
+            found.append(answer)
         return found
+
+    def short_row(self, key: bytes, entry: DirectoryEntry) -> ShortNameRow | None:
+        """Return the short row of a name, if that says all. The table lacks the later uses of a cached lock."""
+        lock, cached = only_lock(entry), self._cached
+        if lock is None or key in cached.names or (cached.uses and (key, (*lock[3:5], lock[0])) in cached.uses):
+            return None
+        self.looked += 1
+        return key[key.index(0) + 1 :], *lock
 
     def _answer(self, key: bytes, began: int, pid: int) -> Answer | None:
         entry, resource = self.look(key)

@@ -31,8 +31,8 @@ from dlm.table.copies.outbox import Mark
 from dlm.table.copies.schedule import Schedule, Stage
 from dlm.table.copies.table_copy import Replica, State
 from dlm.table.messages import Kind, Message, deflated, encode
-from dlm.table.names.directory import Placement
-from dlm.types.status import NameRow
+from dlm.table.names.directory import PRIVATE, Placement
+from dlm.types.status import NameRow, ShortNameRow
 from vsync.errors import Backpressure
 from vsync.types.views import NO_RING, Member, View
 
@@ -40,6 +40,7 @@ PAGE_BYTES = 1 << 20  #: of one reply: half of what a frame to a client may have
 PAGE_NAMES = 2048  #: looked at for one reply
 BATCH = 128  #: names whose rows one node makes in one turn; fewer if they have several locks
 OWN_BATCHES = 3  #: up to so many at the asking node, where that saves questions to others
+SHORT_ROWS = 4  #: cost no more than one complete row
 WIDE_BATCH = 2048  #: names in one QUESTION to several nodes
 SMALL_ROW = 1024  #: bytes; larger rows are not fetched in wide batches, as most would not fit into the reply
 PATIENCE_US = 5_000_000  #: for a node that answers nothing; then the reply has what this node knows
@@ -52,6 +53,8 @@ PAUSE_US, LONGEST_PAUSE_US = 500, 50_000  #: before the next look, for example a
 SLACK_US = 100_000  #: how wrong the difference between two clocks may be before it is corrected
 
 _SMALL = frozenset({"show", "answer", "short answer"})
+
+Row = NameRow | ShortNameRow
 
 
 class Questions:
@@ -121,9 +124,10 @@ class Questions:
             question.has_replied = True
             yield self._replica.now + READING_US
 
-    def _page(self, question: Question, keys: list[bytes], limit: int) -> Generator[int, None, list[NameRow]]:
-        page: list[NameRow] = []
+    def _page(self, question: Question, keys: list[bytes], limit: int) -> Generator[int, None, list[Row]]:
+        page: list[Row] = []
         size = start = 0
+        expect_short = False
         expect_small = question.selection.pid or question.session in self._small_rows
         self._small_rows.discard(question.session)
         while start < len(keys) and len(page) < limit:
@@ -131,11 +135,17 @@ class Questions:
                 yield self._replica.now  # the token and other clients have their turn
             small = size <= len(page) * SMALL_ROW if start else expect_small
             wide = small and limit - len(page) > BATCH
-            batch = self._batch(keys[start : start + (WIDE_BATCH if wide else BATCH)])
+            batch = self._batch(keys[start : start + (WIDE_BATCH if wide else BATCH)], expect_short)
             start += len(batch)
             rows = yield from self.rows(question, batch)
-            for row in (row for row in rows if question.selection.has_row(self._replica.table, row)):
-                size += listing.size(row)
+            expect_short = 2 * [*map(type, rows)].count(tuple) > len(batch)
+            for row in rows:
+                if isinstance(row, tuple):
+                    size += listing.short_size(row)
+                elif question.selection.has_row(self._replica.table, row):
+                    size += listing.size(row)
+                else:
+                    continue
                 if len(page) == limit or (page and size > PAGE_BYTES):
                     return page
                 page.append(row)
@@ -143,16 +153,23 @@ class Questions:
             self._small_rows.add(question.session)
         return page
 
-    def _batch(self, keys: list[bytes]) -> list[bytes]:
-        """Return the first keys, so many that no other node has to make more than ``BATCH`` rows."""
-        table, counts = self._replica.table, Counter[int]()
+    def _batch(self, keys: list[bytes], expect_short: bool) -> list[bytes]:
+        """Return the first keys, so many that no other node has to make more than ``BATCH`` rows.
+
+        With ``expect_short``, each name without objects is assumed to get a short row.
+        """
+        peek, me, others = self._replica.table.peek, self._replica.me, self.others
+        counts: dict[int, int] = {}
+        unit = SHORT_ROWS if expect_short else 1
         for at, key in enumerate(keys):
-            entry = table.peek(key)
-            node = entry.owner if entry is not None and entry.owner in self.others else self._replica.me
-            counts[node] += len(entry.resource.locks) if entry and entry.resource and entry.resource.locks else 1
-            batches = 1 if node in self.others else min(len(counts), OWN_BATCHES)
-            if counts[node] > batches * BATCH:
-                return keys[: at or 1]
+            entry = peek(key)
+            node = entry.owner if entry is not None and entry.owner in others else me
+            cost = unit * len(entry.resource.locks) if entry and entry.resource and entry.resource.locks else 1
+            count = counts[node] = counts.get(node, 0) + cost
+            if count > unit * BATCH:
+                batches = min(len(counts), OWN_BATCHES) if node == me and not expect_short else unit
+                if count > batches * BATCH:
+                    return keys[: at or 1]
         return keys
 
     def catch_up(self, question: Question) -> Iterator[int]:
@@ -172,7 +189,7 @@ class Questions:
                 raise BadArgument("this node is not in a primary view, so it has no fresh data", code="no_quorum")
             yield self._pause(question)
 
-    def rows(self, question: Question, keys: Sequence[bytes], end: int = 0) -> Generator[int, None, list[NameRow]]:
+    def rows(self, question: Question, keys: Sequence[bytes], end: int = 0) -> Generator[int, None, list[Row]]:
         """Return the rows of those names that have locks. Silent nodes are not waited for beyond ``end``.
 
         The time in this node's queue does not count, nor does the wait for an answer that comes. Without ``end``,
@@ -206,6 +223,12 @@ class Questions:
 
     def _look(self, question: Question, key: bytes) -> list[int]:
         """Note the row of a name if this node has all of it now. Return the nodes that have to be asked first."""
+        if question.short and (entry := self._replica.table.peek(key)) and entry.placement is PRIVATE:
+            if entry.owner in self.others:
+                return [entry.owner]
+            if row := self._answers.short_row(key, entry):
+                question.rows[key] = row
+                return []
         entry, resource = self._answers.look(key)
         if entry is None:
             question.rows[key] = None
@@ -231,7 +254,7 @@ class Questions:
         now = self._replica.now
         return now + min(PAUSE_US + (now - question.began) // 4, LONGEST_PAUSE_US)
 
-    def _reply(self, question: Question, result: NameRow | list[NameRow] | None) -> None:
+    def _reply(self, question: Question, result: Row | list[Row] | None) -> None:
         self._lockspaces.seen(question.session, {"space": question.space})  # it may be another user's by now
         if result is None:
             raise BadArgument("no locks on this name", code="unknown")
@@ -288,8 +311,8 @@ class Questions:
         """Send a QUESTION, and return until when to wait for the answers; without nodes, for its own delivery."""
         now = question.sent = self._replica.now
         question.awaited = set(wanted) or {self._replica.me}
-        age, pid = now - question.began, question.selection.pid
-        body = bodies.Question(question.ticket, question.fresh, age, tuple(wanted.items()), pid, may_deflate=True)
+        asked = question.ticket, question.fresh, now - question.began, tuple(wanted.items())
+        body = bodies.Question(*asked, question.selection.pid, may_deflate=True, short=question.short)
         self.send(Kind.QUESTION, body, safe=not wanted)
         return now + PATIENCE_US
 
@@ -342,7 +365,7 @@ class Questions:
         now = self._replica.now
         self._asked_bytes[origin.node] -= QUESTION_BYTES + len(keys)
         if now - question.began < STALE_US:
-            found = self._answers.about(msgpack.unpackb(keys), question.began - asked.age, asked.pid)
+            found = self._answers.about(msgpack.unpackb(keys), question.began - asked.age, asked.pid, asked.short)
             answers = deflated(found) if asked.may_deflate else found
             self.send(Kind.ANSWER, bodies.Answer(*origin, asked.ticket, now, answers))
         else:
@@ -356,7 +379,9 @@ class Questions:
         self.pace.spend(self._replica.now, 0)  # decoding has taken time, too
         offset = self._offset(node, time, question.sent)
         for key, row, times in answers:
-            if times is None:
+            if isinstance(row, tuple):
+                question.rows[key] = (*row[:3], row[3] + offset, *row[4:]) if offset else row
+            elif times is None:
                 question.rows[key] = row
                 for lock in listing.locks_of(row) if row else ():
                     lock["since_us"] += offset
@@ -451,6 +476,7 @@ class Question:
     space: str = ""
     fresh: bool = False
     selection: Selection = EVERYTHING
+    short: bool = False  #: rows may be short; never together with a selection by node or process
     began: int = 0
     steps: Iterator[int] = field(init=False)
     due: int = 0  #: when it may go on
@@ -458,7 +484,7 @@ class Question:
     sent: int = 0  #: when its last QUESTION was made
     has_replied: bool = False  #: it only keeps the room for the next page of its list
     awaited: set[int] = field(default_factory=set)  #: nodes whose message is missing
-    rows: dict[bytes, NameRow | None] = field(default_factory=dict)  #: of the present batch; ``None``: free
+    rows: dict[bytes, Row | None] = field(default_factory=dict)  #: of the present batch; ``None``: free
     heard: set[tuple[bytes, int]] = field(default_factory=set)  #: shared names, and a node that has answered
     uses: Uses = field(default_factory=dict)  #: from those answers
 

@@ -165,6 +165,7 @@ def _ls(service: LockNode, session: int, rid: int, args: Args, fresh: bool = Fal
     space, limit = service.lockspaces.seen(session, args), arguments.number(args, "limit", 0, 1000)
     prefix, after = key_of(space, arguments.prefix(args)), key_of(space, arguments.prefix(args, "after"))
     question = Question("ls", service.sessions[session].account, session, rid, space, fresh, Selection.read(args))
+    question.short = bool(args.get("short")) and not (question.selection.node or question.selection.pid)
     service.questions.ls(question, prefix, after, limit)
 
 

@@ -329,6 +329,7 @@ class Operators:
         for verb in rng.sample(_LOOKS, 3):
             position = max(0, self._swarm.lockers[node.id].table.applied - rng.randrange(-1, 20))
             args = {"space": space, "name": self._name(), "position": position, **rng.choice(extras)}
+            args["short"] = position % 2 == 0
             self._ask(node, verb, args, rng.choice([0, 0, 0, _USERS[1]]))
 
     def _record(self, node: SimNode, space: str) -> None:
