@@ -176,9 +176,9 @@ def locks(args: Mapping[str, Any], most: int) -> list[tuple[bytes, int]]:
         if not isinstance(row, list | tuple) or len(row) != 2:
             raise BadArgument("locks must be a list of names and modes")
         one = {"name": row[0], "mode": row[1]}
-        if name(one) in found:
+        if (key := name(one)) in found:
             raise BadArgument("a multi-lock must not contain the same name twice")
-        found[name(one)] = mode(one)
+        found[key] = mode(one)
     return sorted(found.items())
 
 

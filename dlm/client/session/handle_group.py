@@ -151,7 +151,7 @@ def merged(names: Sequence[NameAndMode], default: Mode | str) -> dict[bytes, Mod
         if not isinstance(wanted, Mode | str):  # as in ("account", 1)
             raise TypeError(f"the second item of {each!r} is the mode: put it into the name, or pass a dlm.Mode")
         name, mode = name_bytes(given), Mode.of(wanted)
-        found[name] = _including(found.get(name, mode), mode)
+        found[name] = _including(found[name], mode) if name in found else mode
         if len(found) > MAX_TOGETHER:  # in the loop, because the rest may be millions
             raise InvalidRequest(f"at most {MAX_TOGETHER} names can be locked together, not {len(names)}")
     if not found:

@@ -96,7 +96,7 @@ class MultiLocks:
             flags |= FORCEUNLOCK
             if not handle.sent:
                 self._replies.ended(handle)
-            elif not self._private.operate_here(Kind.UNLOCK, handle.key, session, handle.h, 0, flags, value):
+            elif not self._private.unlock_here(handle, flags, value):
                 rest.append((handle.key, handle.h, flags, value))
                 last = handle
             writes = writes or handle.writes

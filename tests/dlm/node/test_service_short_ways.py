@@ -13,6 +13,7 @@ import pytest
 from dlm.node.requests import lock_requests, plain_requests
 from dlm.protocol.modes import EX, NL
 from dlm.table import messages
+from dlm.table import table as table_module
 from dlm.table.copies.schedule import Schedule
 from dlm.table.messages import Kind, decode
 from dlm.table.names.packing import contents
@@ -33,6 +34,7 @@ def general_ways(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("dlm.table.copies.outbox.Outbox.as_sent", lambda *_: None)
     monkeypatch.setattr("dlm.node.locks.replies.nothing_waits", lambda _: False)
     monkeypatch.setattr("dlm.table.table._FAST_PATHS", {})
+    monkeypatch.setattr("dlm.table.table._are_free", lambda _: False)
     monkeypatch.setattr("dlm.table.grants.resource.PLAIN_FLAGS", ())
     monkeypatch.setattr("dlm.table.names.packing.unlock_thin", lambda *_: False)
 
@@ -242,3 +244,46 @@ def test_names_to_give_back_are_checked_as_by_their_shape() -> None:
     for value in ODD:
         for rows in (value, (value,), ((b"x", 1), value), ((value, 1),), ((b"x", value),)):
             assert decodes((int(Kind.GIVE_BACK), 4, 1, 1, rows)) == fits(rows, [(bytes, int)]), rows
+
+
+def multilocks(seed: int, general: tuple[int, ...], monkeypatch: pytest.MonkeyPatch) -> Iterator[object]:
+    """Yield all that can be seen of multi-locks on new, unused and held names, if some nodes lack the fast path."""
+    bus, rng = Bus(), random.Random(seed)
+    held: list[tuple[int, int, int]] = []
+
+    def on_lock_all(table: Any, *args: Any) -> None:
+        with monkeypatch.context() as patch:
+            if table.me in general:
+                patch.setattr("dlm.table.table._are_free", lambda _: False)
+            table_module.on_lock_all(table, *args)
+
+    monkeypatch.setitem(table_module._HANDLERS, Kind.LOCK_ALL, on_lock_all)
+    for _ in range(25):
+        node, flags = rng.choice([1, 1, 1, 1, 2]), rng.choice([{}, {"valblk": True}, {"blocking": True}])
+        names = [(b"%d" % number, rng.randrange(6)) for number in rng.sample(range(40), 3)]
+        held.append((node, bus.lock_all(node, *names, **flags)[1], len(names)))
+        bus.run()
+        if rng.random() < 0.8:
+            bus.unlock_all(*held.pop(rng.randrange(len(held))))
+        yield [(each.table.encode(), each.table.history.rolling.value) for each in bus.alive()]
+    for each in bus.alive():
+        yield each.answers, each.pushes, each.table.history.shared, each.table.history.own
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", range(8))
+def test_members_need_not_agree_on_the_path_of_a_multilock(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The last release has only the general path."""
+    monkeypatch.setattr("dlm.table.constants.FIRST_BLOCK", 24 if seed < 6 else 2)
+    expected = list(multilocks(seed, (1, 2, 3), monkeypatch))
+    for general in (), (1,):
+        assert list(multilocks(seed, general, monkeypatch)) == expected
+
+
+def test_the_new_names_of_a_multilock_stay_thin() -> None:
+    bus = Bus()
+    rid, first = bus.lock_all(1, b"a", b"b", valblk=True)
+    bus.run()
+    assert bus.granted(rid)
+    assert bus.result(bus.unlock_all(1, first, 2)) == {}
+    assert [(type(entry.packed), entry.is_unused) for entry in bus[1].table.names.values()] == [(tuple, True)] * 2
