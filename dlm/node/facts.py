@@ -5,31 +5,37 @@ from __future__ import annotations
 import shlex
 from typing import NamedTuple
 
+import msgpack
+
 from dlm.node.locks.confirmations import UNCONFIRMED, Confirmations
 from dlm.node.locks.handles import Handle, Sessions
 from dlm.node.locks.orphan_permissions import administers
 from dlm.node.locks.replies import Replies
 from dlm.node.stop_phase import Stop
+from dlm.protocol import fact_rows
 from dlm.protocol.arguments import BadArgument
 from dlm.table import bodies
 from dlm.table.copies.schedule import Stage
 from dlm.table.copies.table_copy import Replica
 from dlm.table.effects import Counted
-from dlm.table.facts import Facts
+from dlm.table.facts import LEAST_BYTES, Facts, charge, user_of
 from dlm.table.facts.counters import NEEDS_LOCK
 from dlm.table.facts.lineage import has_diverged, lineage_of
 from dlm.table.grants.pins import Purpose, count_pins, other_owner
 from dlm.table.messages import Kind, split_key
+from dlm.table.names.packing import contents
 from dlm.types.names import name_text
 from vsync.helpers.text import shell_words
 from vsync.service import Credentials
 from vsync.store.copies import DISKS_LOST, NOT_BINDING, OVERRIDDEN, Stamp
+from vsync.types.views import RingId
 
 # -- access ----------------------------------------------------------------------------------------------------
-# Who may use a job record, a counter or a tooz group now, and how many of them a user may have.
+# Who may use a job record, a counter or a tooz group now, and how many bytes of facts a user may have.
 
-#: Of one user in the whole cluster. Operators have no limit.
-QUOTAS = {Purpose.JOB: 1000, Purpose.COUNTER: 100_000, Purpose.GROUP: 100_000}
+#: Bytes of one user's facts in the whole cluster. Operators have no limit. The client's node decides before it
+#: sends anything, so members need not agree on this number, and requests in flight together can exceed it.
+QUOTA = 100 << 20
 NO_QUOTA = 1 << 62
 ACCEPT = "an operator must check them with vsync recover"
 
@@ -92,18 +98,43 @@ def may_write(replica: Replica, sessions: Sessions, handle: Handle) -> bool:
     return caller is None or refusal(replica, caller.who, handle.key) is None
 
 
-def quota(replica: Replica, who: Credentials, purpose: Purpose) -> int:
-    """Return how many pins of a purpose this session's user may have."""
+def room(replica: Replica, who: Credentials, size: int) -> int:
+    """Return how many more facts that are charged with ``size`` this session's user may create."""
     if administers(replica, who):
         return NO_QUOTA
-    former = count_pins(replica.table.waits, Purpose.FORMER.account(who.uid)) if purpose is Purpose.JOB else 0
-    return QUOTAS[purpose] - former
+    return max(QUOTA - replica.table.facts.charged.get(who.uid, 0), 0) // size
 
 
-def quota_refusal(purpose: Purpose) -> BadArgument:
-    """Return the error for a user who has no room for another pin."""
-    how = f" with {_DELETES[purpose]} NAME" if purpose in _DELETES else ""
-    text = f"a user may have at most {QUOTAS[purpose]} {_NOUNS[purpose]}s: delete unused ones{how}"
+def pin_size(replica: Replica, key: bytes, account: int) -> int:
+    """Return the charge for a new pin, which stores the value that its name has now."""
+    entry = replica.table.peek(key)
+    resource = entry and contents(key, entry)
+    return charge(key, fact_rows.packed(fact_rows.PinRow(account, resource.value if resource else b"")))
+
+
+def growth_refusal(replica: Replica, who: Credentials, key: bytes, value: bytes) -> BadArgument | None:
+    """Return the error if this value would take the user of a pinned name beyond the quota, or further beyond it.
+
+    That user is charged whoever writes, because several users may share a fact.
+    """
+    facts = replica.table.facts
+    row = facts.rows[key]
+    account, user = msgpack.unpackb(row)[0], user_of(row)
+    growth = charge(key, fact_rows.packed(fact_rows.PinRow(account, value))) - charge(key, row)
+    is_operators = user != who.uid and user in (0, replica.host.config.uid)
+    if growth <= 0 or facts.charged[user] + growth <= QUOTA or is_operators or administers(replica, who):
+        return None
+    return quota_refusal(replica, user, growth)
+
+
+def quota_refusal(replica: Replica, user: int, size: int) -> BadArgument:
+    """Return the error for a user who has no room for ``size`` more bytes."""
+    used = replica.table.facts.charged.get(user, 0)
+    text = (
+        f"user {user} may store at most {QUOTA} bytes of job records, counters, tooz groups and lockspaces, has "
+        f"{used}, and needs {size} more (each counts as at least {LEAST_BYTES}): delete unused ones with "
+        f"{', '.join(_DELETES.values())} or dlm space release"
+    )
     return BadArgument(text, code="too_many")
 
 
@@ -187,6 +218,7 @@ class _Asked(NamedTuple):
     session: int
     rid: int
     key: bytes
+    view: RingId
 
 
 class Counts:
@@ -213,8 +245,10 @@ class Counts:
             self._host.reply(session, rid, {"retry": retry})
             return
         self._ticket += 1
-        self._asked[self._ticket] = _Asked(session, rid, key)
-        allowed = quota(replica, who, Purpose.COUNTER) if may_create else 0
+        self._asked[self._ticket] = _Asked(session, rid, key, replica.table.ring)
+        # The table compares numbers of counters, so that it also sees the requests that are in flight.
+        more = room(replica, who, LEAST_BYTES) if may_create else 0
+        allowed = more and more + count_pins(replica.table.waits, Purpose.COUNTER.account(who.uid))
         user = who.uid, administers(replica, who), allowed
         replica.store.listen()
         replica.send(Kind.COUNT, bodies.Count(key, self._ticket, amount, start, *user, *replica.table.ring))
@@ -245,6 +279,9 @@ class Counts:
 
         # Even a refusal waits for all members: if the view changes first, they may apply it with another result.
         position = max(facts.needed(asked.key), facts.base) if type(effect.result) is bytes else 0
+        # A message that is void here may have been applied and stored in its own view, by a member that has left.
+        if asked.view != self._replica.table.ring:
+            position = max(position, facts.await_view())
         self._confirmations.reply_when_stored(asked.session, asked.rid, reply, position)
 
     def start_over(self) -> None:

@@ -89,7 +89,7 @@ class CounterBase(ProcessBound):
                 once or not at all.
             PermissionDenied: The counter belongs to another user.
             InvalidRequest: The counter's value block contains something other than a number (code ``mismatch``),
-                the user has too many counters (``too_many``), the stored value may be old (``outdated``), or most
+                the user's quota is full (``too_many``), the stored value may be old (``outdated``), or most
                 nodes have no state directory (``no_state_dir``).
             NotConnected: The daemon is unavailable.
             TypeError: ``amount`` is not a whole number.

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from collections import Counter
+
 from dlm.protocol.modes import COMPATIBLE, NONE, NOQUEUE
 from dlm.table import multilock
+from dlm.table.facts import charge, user_of
 from dlm.table.grants import permits
 from dlm.table.grants.lock import NOBODY, UNITS, State
 from dlm.table.grants.resource import Resource
@@ -23,6 +26,10 @@ def check(table: TableState) -> None:
     if table.me:  # the table of a recording belongs to no node
         assert table.mastered == sum(each.owner == table.me for each in names.values()), "own names are miscounted"
     assert table.keys.page(b"", b"", len(names) + 1) == sorted(names), "the sorted names are wrong"
+    charged = Counter[int]()
+    for key, row in table.facts.rows.items():
+        charged[user_of(row)] += charge(key, row)
+    assert charged == table.facts.charged, "the bytes of facts are miscounted"
     spaces = Spaces()
     for key, entry in names.items():
         spaces.count(key, entry.owner, 1)

@@ -8,9 +8,8 @@ from dataclasses import replace
 import pytest
 
 import dlm
-from dlm.node.facts import QUOTAS
-from dlm.table.facts import LINEAGE
-from dlm.table.grants.pins import Purpose
+from dlm.node.facts import QUOTA
+from dlm.table.facts import LEAST_BYTES, LINEAGE
 from tests.managed.hosts import Hosts
 from tests.vsync.backup.files import read_backup
 
@@ -110,7 +109,7 @@ def test_a_backup_has_a_full_quota_of_counters(hosts):
     saved = read_backup(hosts.folder / "saved")
     rows = saved.stores["facts"]
     counter = rows[b"\0ids/counter"]
-    rows |= {b"\0%d/counter" % number: counter for number in range(QUOTAS[Purpose.COUNTER] - 1)}
+    rows |= {b"\0%d/counter" % number: counter for number in range(QUOTA // LEAST_BYTES - 2)}
     (hosts.folder / "saved").write_text(saved.text())
     restore_and_accept(hosts)
     hosts("b", "join", hosts.invite("a"))

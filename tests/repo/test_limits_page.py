@@ -6,10 +6,10 @@ import re
 from pathlib import Path
 from pkgutil import resolve_name
 
-from dlm.node.facts import QUOTAS
+from dlm.node.facts import QUOTA
 from dlm.node.locks.handles import LOCKS_PER_NAME
 from dlm.table.constants import MAX_PER_USER, MAX_SPACES
-from dlm.table.grants.pins import Purpose
+from dlm.table.facts import LEAST_BYTES
 from vsync.ipc.room import OWN_DESCRIPTORS
 from vsync.ipc.server import MAX_UNSENT, PAUSE_UNSENT
 from vsync.runtime.process_setup import DESCRIPTORS
@@ -37,9 +37,7 @@ def test_the_table_has_every_limit():
         "[Lock memory](#lock-memory)": (0, *shares.pop("LOCK_MEMORY"), 0),
         "Locks on one name": (0, 0, LOCKS_PER_NAME, 0),
         "Lockspaces, cluster-wide": (0, MAX_PER_USER, MAX_SPACES, 0),
-        "Names of [periodic jobs](run.md#periodic-jobs), cluster-wide": (0, QUOTAS[Purpose.JOB], 0, 0),
-        "[Counters](recipes.md#counter), cluster-wide": (0, QUOTAS[Purpose.COUNTER], 0, 0),
-        "[tooz](tooz.md) groups, cluster-wide": (0, QUOTAS[Purpose.GROUP], 0, 0),
+        "[Stored facts](#stored-facts), cluster-wide": (0, QUOTA, 0, 0),
         "Waiting requests": (limits.FREE_REQUESTS, *shares.pop("REQUESTS"), 0),
         "Bytes of [group memberships](process-groups.md)": (0, *shares.pop("GROUPS"), MAX_MESSAGE),
         "Group watches": (0, *shares.pop("WATCHES"), 0),
@@ -113,6 +111,11 @@ def test_the_page_has_the_limits_of_states():
     assert f"leave {RESERVE_BYTES >> 20} MiB" in text
     assert f"has {(RESERVE_BYTES + LOW_ROOM) >> 20} MiB free" in text
     assert f"{WRITERS_KEPT} members" in text
+
+
+def test_the_page_has_the_charge_for_facts():
+    assert f"at least {LEAST_BYTES} bytes" in PAGE
+    assert f"{QUOTA // LEAST_BYTES:,}" in PAGE
 
 
 def test_the_page_has_the_thresholds_of_a_memory_limit():

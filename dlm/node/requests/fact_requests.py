@@ -15,7 +15,7 @@ from dlm.protocol import arguments, fact_rows
 from dlm.protocol.arguments import BadArgument
 from dlm.table import bodies
 from dlm.table.facts import DOUBT
-from dlm.table.grants.pins import Purpose, count_pins
+from dlm.table.grants.pins import Purpose
 from dlm.table.messages import COUNTABLE, Kind, split_key
 from vsync.helpers.shapes import fits
 
@@ -39,14 +39,14 @@ def _pin(service: LockNode, session: int, rid: int, args: Args) -> None:
     elif is_done:
         service.replies.confirmations.reply_when_stored(session, rid, {"pinned": on}, needed)
     else:
-        purpose = Purpose.of(split_key(key)[1])
-        room = access.quota(replica, who, purpose) - count_pins(replica.table.waits, purpose.account(who.uid))
-        if on and room <= 0:
-            raise access.quota_refusal(purpose)
+        account = Purpose.of(split_key(key)[1]).account(who.uid)
+        room = access.room(replica, who, size := access.pin_size(replica, key, account))
+        if on and not room:
+            raise access.quota_refusal(replica, who.uid, size)
         if on and service.memory.ceilings:
             service.memory.check(caller.account, handle.size)
         if not on or len(replica.outbox) < room:  # any message in flight may be another pin
-            replica.send(Kind.PIN, bodies.Pin(key, on, purpose.account(who.uid), *view.id))
+            replica.send(Kind.PIN, bodies.Pin(key, on, account, *view.id))
         _confirm_sent(service, session, rid, "pinned", key, True)
 
 

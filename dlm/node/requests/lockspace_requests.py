@@ -9,10 +9,12 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any
 
+from dlm.node import facts
 from dlm.node.locks.orphan_permissions import administers
 from dlm.node.node import LockNode
 from dlm.protocol import arguments
 from dlm.table import lockspace_options as options
+from dlm.table.facts import LEAST_BYTES
 from dlm.table.failures import EVERYWHERE
 from dlm.table.lockspaces import CREATE, EXCLUSIVE, OPEN
 from dlm.table.messages import prefix_of
@@ -31,6 +33,10 @@ def _create(service: LockNode, session: int, rid: int, args: Args) -> None:
     if name == EVERYWHERE and wanted.needs:
         raise arguments.BadArgument(NO_OPTIONS)
     made = arguments.permissions(args), arguments.value_limit(args), wanted
+    replica, who = service.replica, service.sessions[session].who
+    is_new = replica.open and service.table.spaces.get(name) is None and name not in service.configured.owners
+    if is_new and not facts.room(replica, who, LEAST_BYTES):
+        raise facts.quota_refusal(replica, who.uid, LEAST_BYTES)
     service.lockspaces.open(session, rid, name, how, made, arguments.fails(args))
 
 

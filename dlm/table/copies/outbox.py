@@ -30,7 +30,7 @@ _NOT_DECODED = BATCHABLE | {Kind.LOCK, Kind.LOCK_ALL, Kind.UNLOCK, Kind.GIVE_BAC
 _FORWARDED = frozenset({
     Kind.LOCK, Kind.LOCK_ALL, Kind.UNLOCK, Kind.GIVE_BACK, Kind.CONVERT, Kind.CANCEL, Kind.IN_USE, Kind.END,
     Kind.UNLOCK_ALL, Kind.CANCEL_ALL, Kind.PUBLISH, Kind.YIELD, Kind.REFILL, Kind.REFILL_SOME, Kind.PERMIT,
-    Kind.ARRIVE,
+    Kind.ARRIVE, Kind.COUNT,
 })  # fmt: skip
 _KEEP, _PUBLISH = Kind.KEEP, Kind.PUBLISH  # Python 3.11 is slow to look up a member of an enum
 

@@ -39,7 +39,7 @@ from dlm.table.copies.surviving_state import (
     summaries_of,
 )
 from dlm.table.effects import Effects
-from dlm.table.messages import BATCHABLE, LOCK, Kind, Message, requested
+from dlm.table.messages import BATCHABLE, COUNT, LOCK, Kind, Message, requested
 from dlm.table.table import Table
 from dlm.table.turn_budget import Start
 from vsync.errors import Backpressure
@@ -162,9 +162,11 @@ class Replica:
             self.outbox.add(kind, body, keys)
             if self.open and not (kind in BATCHABLE and self.outbox.collects(kind)):
                 # The other members do not see the grant of an unknown name, so they would not offer receipts.
+                # Neither do they for a COUNT, whose reply always waits for them.
                 table = self.table
                 is_first_lock = kind is LOCK and table.if_up_to_date(body[KEY]) is None
-                self.outbox.flush(self.host, is_first_lock and table.spaces.options(body[KEY]).settles)
+                wants_receipts = table.spaces.options(body[KEY]).settles if is_first_lock else kind is COUNT
+                self.outbox.flush(self.host, wants_receipts)
 
     def flush(self) -> None:
         """Submit what waits in the outbox."""

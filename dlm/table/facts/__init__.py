@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 import msgpack
 
+from dlm.protocol.fact_rows import USERS
 from dlm.table.grants.pins import PIN
 
 if TYPE_CHECKING:
@@ -26,6 +27,19 @@ DOUBT = b"\0"
 LINEAGE = b"default\0"
 LOSS_RECORDS = frozenset({DOUBT, LINEAGE})  #: the rows that are nobody's data
 MAX_NOTED = 10_000  #: changes that are noted one by one while the disks hang
+#: A fact counts as at least so many bytes, because its name also takes memory on every node. The longest key with
+#: a value of ``SMALL_VALUE`` bytes is smaller, so no job record or counter ever needs more of its user's quota.
+LEAST_BYTES = 512
+
+
+def charge(key: bytes, row: bytes) -> int:
+    """Return how many bytes of its user's quota a fact takes."""
+    return max(len(key) + len(row), LEAST_BYTES)
+
+
+def user_of(row: bytes) -> int:
+    """Return the user who is charged for a fact. A row begins with the user of a lockspace, or a pin's account."""
+    return int(msgpack.unpackb(row)[0]) % USERS.stop
 
 
 class Facts:
@@ -33,14 +47,18 @@ class Facts:
     least that position for its name.
     """
 
-    __slots__ = ("base", "confirmed", "created", "last", "notify", "rows", "unconfirmed", "unwritten")
+    __slots__ = (
+        "base", "charged", "confirmed", "created", "entered", "last", "notify", "rows", "unconfirmed", "unwritten",
+    )  # fmt: skip
 
     def __init__(self) -> None:
         self.rows: dict[bytes, bytes] = {}
+        self.charged: dict[int, int] = {}  #: the sum of ``charge`` by user; no entry is 0
         self.unwritten: dict[bytes, None] | None = None  #: the keys for the next write; ``None``: all
         self.unconfirmed: dict[bytes, int] = {}  #: the position of the last change, by pinned or unpinned name
         self.created: dict[str, int] = {}  #: the same for the creation of lockspaces
         self.base = 0  #: Any pinned value may have changed here: the table has come from elsewhere.
+        self.entered = 0  #: the position of the last primary view. Every member writes its rows after that
         self.last = 0
         self.confirmed = 0  #: A quorum of disks has the changes up to here.
         self.notify: Callable[[], None] = lambda: None  #: called after each change
@@ -58,12 +76,21 @@ class Facts:
         """The table has been built or loaded. A copy that was found on one disk is not confirmed (rule 3)."""
         self.base = self.last = position
 
+    def await_view(self) -> int:
+        """Treat the last primary view as a change, and return its position.
+
+        Until a quorum has stored that, a copy from an earlier view can still continue after a crash of all nodes.
+        """
+        self.last = max(self.last, self.entered)
+        self.notify()
+        return self.entered
+
     def put_name(self, resource: Resource) -> None:
         """Take the row of a name into ``rows``, or out of it if the name has no pin."""
         if (pin := resource.locks.get(PIN)) is not None:
-            self.rows[resource.name] = msgpack.packb((pin.requester.owner, resource.value))
+            self._put(resource.name, msgpack.packb((pin.requester.owner, resource.value)))
         else:
-            self.rows.pop(resource.name, None)
+            self._put(resource.name, None)
 
     def name_changed(self, resource: Resource, position: int) -> None:
         """A name was pinned or unpinned, or its pinned value was written."""
@@ -76,7 +103,7 @@ class Facts:
     def space_changed(self, space: Space, position: int, *, is_new: bool = False) -> None:
         """A lockspace was created, or has got other options."""
         row = space.uid, space.gid, space.permissions, space.value_limit, space.options
-        self.rows[space.name.encode()] = msgpack.packb(row)
+        self._put(space.name.encode(), msgpack.packb(row))
         if is_new and space.name != "default":  # that always exists
             self.created[space.name] = position
         self._changed(space.name.encode(), position)
@@ -86,7 +113,7 @@ class Facts:
         self.created.pop(space.name, None)
         pinned = [key for key in self.rows if key.startswith(space.prefix)] if has_names else []
         for key in (space.name.encode(), *pinned):
-            del self.rows[key]
+            self._put(key, None)
             self._changed(key, position)
 
     def confirm(self, position: int) -> None:
@@ -98,6 +125,20 @@ class Facts:
         self.confirmed = position = min(position, self.last)
         self.unconfirmed = {key: at for key, at in self.unconfirmed.items() if at > position}
         self.created = {name: at for name, at in self.created.items() if at > position}
+
+    def _put(self, key: bytes, row: bytes | None) -> None:
+        """Replace or remove a row."""
+        if (old := self.rows.get(key)) is not None:
+            self._add_charge(user_of(old), -charge(key, old))
+        if row is None:
+            self.rows.pop(key, None)
+        else:
+            self.rows[key] = row
+            self._add_charge(user_of(row), charge(key, row))
+
+    def _add_charge(self, user: int, size: int) -> None:
+        if total := self.charged.pop(user, 0) + size:
+            self.charged[user] = total
 
     def _changed(self, key: bytes, position: int) -> None:
         self.last = position

@@ -29,7 +29,7 @@ _OTHERS_RW = 0o006
 
 
 class Purpose(IntEnum):
-    """What a pin is for. Each purpose has a quota of its own."""
+    """What a pin is for."""
 
     FORMER = 0  #: It was stored before pins had accounts. Its user 0 stands for all operators.
     JOB = 1

@@ -83,7 +83,7 @@ def test_only_the_local_and_remote_clients_of_one_user_share_a_record():
 
 
 def test_a_user_has_a_quota_and_a_reset_frees_it(monkeypatch):
-    monkeypatch.setitem(facts.QUOTAS, pins.Purpose.JOB, 1)
+    monkeypatch.setattr(facts, "QUOTA", facts.LEAST_BYTES)
     stage = KeepStage()
     assert runs(stage, 1, uid=1000) is True
     assert runs(stage, 2, name="s", uid=1000).code == "too_many"

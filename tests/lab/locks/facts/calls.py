@@ -1,6 +1,7 @@
 """The calls of the programs, with the real client. Each tells the history of its fact what it has learnt.
 
 FACT-OWNER     No user gets a result from another user's job or counter, and its owner is never refused.
+FACT-QUOTA     A user who has a full quota creates no job or counter, and can still use those that exist.
 FACT-RECOVERY  A lock in a lockspace with ``recovery`` whose node has crashed is granted only after a report.
 
 The name of a fact contains its era. Those that end in ``x`` are also deleted.
@@ -8,6 +9,7 @@ The name of a fact contains its era. Those that end in ``x`` are also deleted.
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
@@ -56,8 +58,9 @@ async def accept_loss(session: Session) -> bool:
 class Facts:
     """The histories of one run, and what else its programs share."""
 
-    def __init__(self, guarantee: Guarantee, met: Counter[str]) -> None:
-        self.guarantee, self.met = guarantee, met
+    def __init__(self, guarantee: Guarantee, met: Counter[str], quota: int) -> None:
+        self.guarantee, self.met, self.quota = guarantee, met, quota
+        self.first_uses: dict[str, int] = {}  #: when the first call about a fact began
         self.sums: dict[str, Sum] = {}
         self.registers: dict[str, Register] = {}
         self.audits: dict[str, tuple[int, int, Callable[[Call], Flow[None]]]] = {}  #: by name: era, user, reader
@@ -67,6 +70,14 @@ class Facts:
         self.reporting = 0  #: calls that report a recovery
         self.on_told: Callable[[], None] = lambda: None
         self.trace: Callable[[str], None] = lambda line: None
+
+    def lasting(self, era: int, before: float) -> dict[str, int]:
+        """Return the jobs and counters, with their users, that were known to exist then and are never deleted."""
+        changes = {name: each.additions.values() for name, each in self.sums.items()} | {
+            name: each.changes[1:] for name, each in self.registers.items() if name.startswith("j")
+        }
+        known = [name for name in changes if any(each.known < before for each in changes[name])]
+        return {name: self.audits[name][1] for name in known if self.audits[name][0] == era and name[-1] != "x"}
 
     def crashes(self, node: SimNode) -> None:
         """This daemon is about to be killed."""
@@ -97,18 +108,32 @@ class Call:
         try:
             await (flow(self) if limit is None else self._program.process.interrupted_after(limit, flow(self)))
             self.outcome = "ok"
+            self._check_room()
         except EXPECTED as error:
             self.outcome = type(error).__name__
         except errors.DLMError as error:
             self.outcome = getattr(error, "code", "")
             if self.outcome in ("outdated", "no_state_dir"):
                 self._guarantee.refused(self.outcome, str(error))
+            elif self.outcome == "too_many" and self._facts.quota and self._program.uid:
+                if self._is_certain() and self.name in self._facts.lasting(self._era, self.began):
+                    raise Violation("FACT-QUOTA", f"{self._program} cannot use {self.name}: {error}") from None
             elif not isinstance(error, errors.PermissionDenied):
                 raise
             elif self._is_certain():
                 raise Violation("FACT-OWNER", f"{self._program} is refused its own fact: {error}") from None
         self._facts.met[f"call: {self.outcome}"] += 1
         self._facts.trace(f"{self._program}: {self.name}, since {self.began / 1000:.1f} ms: {self.outcome}")
+
+    def _check_room(self) -> None:
+        """A fact must not exist if its user's quota was full a lease before its first use."""
+        facts, user = self._facts, self._program.uid
+        if not (facts.quota and user and self._is_certain()):
+            return
+        if facts.lasting(self._era, math.inf).get(self.name) == user:
+            earlier = facts.lasting(self._era, facts.first_uses.get(self.name, 0) - self._lease)
+            if [*earlier.values()].count(user) >= facts.quota:
+                raise Violation("FACT-QUOTA", f"user {user} has created {self.name} after {sorted(earlier)}")
 
     def _is_certain(self) -> bool:
         """Lockspaces keep working after a loss that facts report, and a stranger may then create a lost fact."""
@@ -129,6 +154,7 @@ class Call:
         """Choose the fact of this call, unless it has one."""
         self.name = self.name or f"{kind}{self._era}.{self._program.uid}.{suffix}"
         self._facts.audits.setdefault(self.name, (self._era, self._program.uid, audit))
+        self._facts.first_uses.setdefault(self.name, self.began)
         return self.name
 
     def _register(self, aspect: str = "") -> Register:
@@ -210,12 +236,8 @@ class Call:
     async def _trespass(self) -> None:
         """Use a counter or a job of another user, which is known to exist."""
         facts, own = self._facts, self._program.uid
-        changes = {name: each.additions.values() for name, each in facts.sums.items()} | {
-            name: each.changes[1:] for name, each in facts.registers.items() if name.startswith("j")
-        }
-        known = [name for name in changes if any(each.known < self.now for each in changes[name])]
-        names = [name for name in known if facts.audits[name][0] == self._era and facts.audits[name][1] != own]
-        if not (names := [name for name in names if not name.endswith("x")]) or not self._is_certain():
+        names = [name for name, user in facts.lasting(self._era, self.now).items() if user != own]
+        if not names or not self._is_certain():
             return
         self.name = name = self._rng.choice(names)
 
@@ -282,12 +304,18 @@ class Call:
             await self.read_group()
             return
         value = None if self.name.endswith("x") and self._rng.random() < 0.3 else b"%d" % self.now
+        if value and self._facts.quota:
+            value = value.ljust(self._rng.choice([0, 600, 1000]))
         held = await self._client.acquire(self.name, keep=self._rng.random() < 0.7)
         try:
             change = self._register().change(value, self.now)
             await self._pin(held, value is not None)
             held.value = value or b""
             await write_and_release(held)
+        except errors.InvalidRequest as error:
+            if error.code == "too_many":
+                self._register().refused(change)
+            raise
         finally:
             held._abandon()
         self._confirmed(change)

@@ -10,7 +10,6 @@ from __future__ import annotations
 from tests.lab.locks.facts.calls import Call
 from tests.lab.locks.facts.disk_episodes import DiskEpisodes
 from tests.lab.locks.facts.world import Way, World
-from tests.lab.locks.programs.plugin import USERS
 from tests.lab.ring.simulator.host import SimNode
 from tests.lab.ring.simulator.machine import FULL, HUNG
 from vsync.testing.evs_views import Violation
@@ -34,7 +33,7 @@ class Episodes(DiskEpisodes):
         return not self.cluster.options.links.loss and not self.world.plan.diskless
 
     def _prompt(self, way: Way, host: SimNode, is_judged: bool = True) -> None:
-        call = self.world.call(way, host, USERS[0])
+        call = self.world.call(way, host, self.world.user)
         if not self.world.wait(PROMPT if is_judged else 8, lambda: call.outcome == "ok") and is_judged:
             raise Violation("FACT-DELAY", f"{call.name} at node {host.id}: {call.outcome or 'no result'}")
 
@@ -47,7 +46,7 @@ class Episodes(DiskEpisodes):
         for host in self.hosts:
             self._prompt(Call.probe, host)
         self.spoil(good, fault)
-        probe = self.world.call(Call.probe, self.hosts[0], USERS[0])
+        probe = self.world.call(Call.probe, self.hosts[0], self.world.user)
         for host in self.hosts:
             self.world.wait(0.3)
             self._prompt(Call.lock, host)
@@ -76,7 +75,7 @@ class Episodes(DiskEpisodes):
         self.mend()
         world, begun = self.world, self.world.met["job began"]
         world.facts.round += 1
-        world.call(Call.job, self.hosts[0], USERS[0])
+        world.call(Call.job, self.hosts[0], world.user)
         world.wait(1, lambda: world.met["job began"] > begun)
         self.spoil(self.hosts, self.rng.choice([HUNG, FULL]))
         world.wait(self.rng.uniform(0, 0.05))
@@ -86,8 +85,8 @@ class Episodes(DiskEpisodes):
         """The power fails while a program holds a kept lock. Its node stays away, and a rival waits at another."""
         self.mend()
         home, *rest = self.hosts
-        self.world.call(Call.hold_long, home, USERS[0])
+        self.world.call(Call.hold_long, home, self.world.user)
         self.world.wait(0.3)
         for host in rest[:2]:
-            self.world.call(Call.hold, host, USERS[0])
+            self.world.call(Call.hold, host, self.world.user)
         self._restart_all(rest)

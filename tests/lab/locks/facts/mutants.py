@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dlm.node.facts import Storing
+from dlm.node.facts import Counts, Storing, room
 from dlm.node.locks import deferred_replies
 from dlm.node.operators.fact_installs import FactInstalls
 from dlm.node.transitions import Transitions
@@ -65,6 +65,11 @@ MUTANTS = (
         (Storing._write, "lineage_of(facts.rows).ring", "0"), is_scripted=True),
     Mutant("a majority replaces recovered facts without a doubt", "FACT-LOST",
         (lineage.overtakes, FIRST, "return False"), needs=episodes("overtake")),
+    # counters and the quota
+    Mutant("an addition is called void before its new view is stored", "FACT-INVENTED",
+        (Counts.outcome, "if asked.view != self._replica.table.ring:", "if False:"), is_scripted=True),
+    Mutant("a user has room for any number of facts", "FACT-QUOTA",
+        (room, FIRST, "return NO_QUOTA"), needs=lambda plan: plan.quota > 0 and "job" in plan.calls),
     # time zones
     Mutant("a change of the zone repeats the recorded day", "FACT-LOST",
         (Attempt._is_due, "if recorded.number_of(last_run) >=", "if False and 0 >="),

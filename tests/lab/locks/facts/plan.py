@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from random import Random
 
+from dlm.table.facts import LEAST_BYTES
 from tests.lab.locks.swarm.budgets import SHORT_PAUSES, TINY, Budgets
 from tests.lab.ring.disks.plan import FaultPlan, draw_faults
 
@@ -38,9 +39,10 @@ class Plan(FaultPlan):
     calls: tuple[str, ...] = CALLS
     remote: bool = False  #: one program has a host of its own
     budgets: Budgets | None = None
+    quota: int = 0  #: how many small facts a user may have; 0: the real quota, which no seed reaches
 
     def __str__(self) -> str:
-        return f"{super().__str__()}, remote {self.remote}, calls {self.calls}"
+        return f"{super().__str__()}, remote {self.remote}, calls {self.calls}, quota {self.quota}"
 
 
 def draw(seed: int) -> Plan:
@@ -54,4 +56,6 @@ def draw(seed: int) -> Plan:
     is_remote = rng.random() < 0.15 and faults.options.quorum.excludes
     calls += ("install",) * ("count" in calls and rng.random() < 0.6)
     episodes = (*faults.episodes, *(kind for kind, share in DISK_EPISODES.items() if rng.random() < share))
-    return Plan(faults.options, episodes, faults.diskless, faults.upgrades, calls, is_remote, {**_SHORT, **tiny})
+    quota = rng.randint(1, 4) if rng.random() < 0.2 else 0
+    budgets = {**_SHORT, **tiny, **({"dlm.node.facts.QUOTA": quota * LEAST_BYTES} if quota else {})}
+    return Plan(faults.options, episodes, faults.diskless, faults.upgrades, calls, is_remote, budgets, quota)

@@ -42,7 +42,8 @@ class World(Stage):
         self._tables = TableRules()
         self._chore: Call | None = None
         super().__init__(plan, trace, [self.programs])
-        self.facts = Facts(self.guarantee, self.met)
+        self.facts = Facts(self.guarantee, self.met, plan.quota)
+        self.user = OPERATOR if plan.quota else USERS[0]  #: of the calls that an episode needs to succeed
         self.facts.on_told, self.facts.trace = lambda: self._step("told"), self.say
         self._last_copies = LastCopies(self.cluster, self.facts.sums)
         self.cluster.trace.subscribe(Noted, self._noted)
@@ -157,7 +158,7 @@ class World(Stage):
 
     def probe(self, host: SimNode) -> Call:
         """Add to a counter."""
-        return self.call(Call.probe, host, USERS[0])
+        return self.call(Call.probe, host, self.user)
 
     def crashes(self, host: SimNode) -> None:
         """Its programs survive."""
