@@ -73,7 +73,7 @@ def test_ls_is_a_table_sorted_by_name(daemon: Any, capsys: pytest.CaptureFixture
     assert main(["ls"]) == 0
     assert capsys.readouterr().out == TABLE
     first, last = [args for verb, args in daemon.sent if verb == "ls"]
-    assert first == {"space": "default", "prefix": b"", "limit": 10_000}
+    assert first == {"space": "default", "prefix": b"", "limit": 10_000, "short": True}
     assert last["after"]  # a long list comes in several answers: it asks until one brings nothing new
     assert daemon.closed
 
