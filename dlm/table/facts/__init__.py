@@ -42,18 +42,26 @@ def user_of(row: bytes) -> int:
     return int(msgpack.unpackb(row)[0]) % USERS.stop
 
 
+def _add(sums: dict[int, int], user: int, size: int) -> None:
+    if total := sums.pop(user, 0) + size:
+        sums[user] = total
+
+
 class Facts:
     """Invariant: every change that is not known to be confirmed has a position up to ``last``, and ``needed`` is at
     least that position for its name.
     """
 
     __slots__ = (
-        "base", "charged", "confirmed", "created", "entered", "last", "notify", "rows", "unconfirmed", "unwritten",
+        "_by_space", "base", "charged", "confirmed", "created", "entered", "last", "notify", "rows", "unconfirmed",
+        "unwritten",
     )  # fmt: skip
 
     def __init__(self) -> None:
         self.rows: dict[bytes, bytes] = {}
         self.charged: dict[int, int] = {}  #: the sum of ``charge`` by user; no entry is 0
+        #: The same by the prefix of the keys, so that the release of a lockspace need not read its rows.
+        self._by_space: dict[bytes, dict[int, int]] = {}
         self.unwritten: dict[bytes, None] | None = None  #: the keys for the next write; ``None``: all
         self.unconfirmed: dict[bytes, int] = {}  #: the position of the last change, by pinned or unpinned name
         self.created: dict[str, int] = {}  #: the same for the creation of lockspaces
@@ -112,8 +120,12 @@ class Facts:
         """A lockspace was released, with the pins in it."""
         self.created.pop(space.name, None)
         pinned = [key for key in self.rows if key.startswith(space.prefix)] if has_names else []
-        for key in (space.name.encode(), *pinned):
-            self._put(key, None)
+        self._put(space.name.encode(), None)
+        self._changed(space.name.encode(), position)
+        for user, size in self._by_space.pop(space.prefix, {}).items():
+            _add(self.charged, user, -size)
+        for key in pinned:
+            del self.rows[key]
             self._changed(key, position)
 
     def confirm(self, position: int) -> None:
@@ -129,16 +141,16 @@ class Facts:
     def _put(self, key: bytes, row: bytes | None) -> None:
         """Replace or remove a row."""
         if (old := self.rows.get(key)) is not None:
-            self._add_charge(user_of(old), -charge(key, old))
+            self._add_charge(key, user_of(old), -charge(key, old))
         if row is None:
             self.rows.pop(key, None)
         else:
             self.rows[key] = row
-            self._add_charge(user_of(row), charge(key, row))
+            self._add_charge(key, user_of(row), charge(key, row))
 
-    def _add_charge(self, user: int, size: int) -> None:
-        if total := self.charged.pop(user, 0) + size:
-            self.charged[user] = total
+    def _add_charge(self, key: bytes, user: int, size: int) -> None:
+        _add(self.charged, user, size)
+        _add(self._by_space.setdefault(key[: key.find(0) + 1], {}), user, size)
 
     def _changed(self, key: bytes, position: int) -> None:
         self.last = position

@@ -61,6 +61,16 @@ def test_all_kinds_of_facts_share_the_quota_and_a_deletion_makes_room(stage):
     assert store(second, b"more") is None
 
 
+def test_the_release_of_a_lockspace_frees_the_charges_of_its_facts(stage):
+    client = Raw(stage, 1, USER)
+    client.call("space_create", space="s")
+    for space in "s", "default":
+        assert client.call("count", space=space, name=COUNTER, amount=1) == {"value": b"1"}
+    assert charged(stage) == 3 * LEAST_BYTES
+    assert client.call("space_release", space="s", force=2) == {}
+    assert charged(stage) == LEAST_BYTES
+
+
 def test_the_refusal_names_the_cause_and_the_remedy(stage):
     client = Raw(stage, 1, USER)
     assert [store(client, b"a", bytes(1000)), store(client, b"b"), store(client, b"c")] == [None, None, "too_many"]
