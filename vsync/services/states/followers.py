@@ -24,6 +24,8 @@ SERVICE = "states"
 CREDIT_BYTES = 2 << 20
 PUSH_BYTES = 200  #: counted for each push besides its entry
 MAX_UNANSWERED = 64  #: requests of one session about one name
+#: A portion that is so late shows that the node is short of CPU time. It then leaves half of that to other users.
+SLOW_US, LONGEST_REST_US = 20_000, 500_000
 
 Outcome = Mapping[str, Any] | RequestFailed
 
@@ -60,8 +62,18 @@ class Followers:
     def __init__(self, host: Host) -> None:
         self.by_name: dict[str, _Audience] = {}
         self.backlog = Backlog()
-        self._host = host
+        self._host, self._has_rested = host, False
         self._unanswered: dict[str, dict[int, list[int]]] = {}  # by name and session
+
+    def fire(self, now: int) -> None:
+        """Send the next portion, if it is due."""
+        if (due := self.backlog.due) is None or now < due:
+            return
+        self._has_rested = now - due > SLOW_US and not self._has_rested
+        if self._has_rested:
+            self.backlog.due = now + min(now - due, LONGEST_REST_US)
+        else:
+            self.backlog.fire(now)
 
     def of(self, request: Request) -> Follower:
         """Return the follower that has made a request. Raises ``RequestFailed``."""

@@ -64,6 +64,7 @@ TINY: dict[str, tuple[float, tuple[int, ...]]] = {
     "vsync.services.groups.deferred_work.PORTION": (0.6, (1, 4, 20)),
     "vsync.services.groups.deferred_work.PAUSE_US": (0.6, (100, 1000)),
     "vsync.services.groups.deferred_work.MAX_BYTES": (0.2, (1000,)),
+    "vsync.services.states.followers.SLOW_US": (0.3, (-1,)),
     "vsync.services.states.catch_up.EXCERPTS_AT_ONCE": (0.3, (1,)),
     "vsync.services.states.catch_up.PATIENCE": (0.5, (0, 1)),
     "vsync.services.states.service.BYTES_PER_WORK": (0.2, (4,)),

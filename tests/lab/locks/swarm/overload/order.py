@@ -34,7 +34,7 @@ class OrderRules:
         self.progress_at = 0  #: when new work was last passed on, or began to wait
         self._node, self._met, core = node, met, node.core
         self._overtaken: dict[int, Counter[int]] = {}  # by user: the turns of others since its last one
-        self._largest = 1  # the locks in one request
+        self._largest = 1  # the locks in one request, or what a write counts for
         vars(core).update(
             request=partial(self._read, core.request), takes_turn=partial(self._takes_turn, core.takes_turn)
         )
@@ -73,7 +73,7 @@ class OrderRules:
             del self.waiting[session]
         if _is_new(verb, args):
             self.progress_at = self._node.cluster.scheduler.now
-            self._largest = max(self._largest, len(args.get("locks", ())))
+            self._largest = max(self._largest, len(args.get("locks", ())), self._node.core.states.new_work(verb, args))
             self._count_turn(self._node.core.sessions[session].uid)
         request(session, rid, verb, args, now)
 
