@@ -240,6 +240,8 @@ class Blocks:
             if self._is_needed_on_disk(key):
                 self.damaged[key] = None
                 self.absent.add(key)
+            elif key in self._superseded and key not in self._writing:
+                self.absent.add(key)
         for done in self._readers.pop(key, ()):
             done(data)
 

@@ -31,6 +31,17 @@ def test_the_loss_of_a_block_counts_although_only_the_stored_rows_name_it():
     assert (blocks.lost(), list(blocks.damaged)) == ([KEY], [])
 
 
+def test_a_corrupt_block_counts_although_only_the_stored_rows_name_it():
+    """A draft can last for as long as there is no quorum, and the disk reports a block only once in an hour."""
+    blocks = started(on_disk=[KEY])
+    blocks.remove(KEY)
+    blocks.was_read(KEY, None)
+    assert (blocks.lost(), list(blocks.damaged)) == ([KEY], [])
+    blocks.take_changes(lambda key: False)
+    blocks.written()
+    assert not blocks.absent
+
+
 def test_a_disk_is_damaged_until_the_fetched_block_is_written():
     key, blocks = KEY, started(on_disk=())
     blocks.was_fetched(key, b"data", may_store=True)
