@@ -54,7 +54,7 @@ class Donor:
                 self._backlog.add(_QUEUE, partial(self._make_index, self._frozen), self._host.now)
             self._serve_index()
         elif self._frozen and (excerpt := self._frozen.by_digest.get(asked.key.removeprefix(EXCERPT))):
-            self._serve(node, asked, packed := excerpt.encode(), zlib.crc32(packed))
+            self._serve(node, asked, *excerpt)
 
     def _make_index(self, frozen: Frozen, _: str) -> Iterator[int]:
         yield from frozen.make_index()
@@ -139,7 +139,7 @@ class CatchUp:
     def _take_index(self, packed: bytes) -> Iterator[int]:
         index, catalog = Index.decode(packed), self._copy.catalog
         self._position, unlisted = index.position, dict.fromkeys(names_in(catalog))
-        for name, digest, size in index.excerpts:
+        for name, digest, size in index.listed():
             unlisted.pop(name, None)
             if digest_of(own := Excerpt.of(catalog, name).encode()) != digest:
                 if (key := EXCERPT + digest) not in self._names:

@@ -14,20 +14,18 @@ from typing import NamedTuple
 
 import msgpack
 
-from vsync.helpers.shapes import COUNT, either, unpacked
+from vsync.helpers.shapes import COUNT, either, fits, unpacked
 from vsync.services.states.catalog import BLOCK, GLOBAL, LIMITS, PAST, SEEN, STATE, Catalog, Changes, block_row
 
 DIGEST_BYTES = 16
-BYTES_PER_UNIT = 1024  #: of an excerpt that is packed, for ``Backlog``
+BYTES_PER_UNIT = 1024  #: of an excerpt or a message, for ``Backlog``
 
 _OF_NAME, _OF_ALL = (STATE, PAST, SEEN), (GLOBAL, LIMITS)
 _ROW = either(None, bytes)
-_EXCERPT = (_ROW,) * len(_OF_NAME), [(bytes, [(COUNT, bytes)])]
-_INDEX = (
-    COUNT,
-    (_ROW,) * len(_OF_ALL),
-    [(str, lambda each: type(each) is bytes and len(each) == DIGEST_BYTES, COUNT)],
-)
+# The long lists are checked as they are used, because one step would take too long for all their items.
+_EXCERPT = (_ROW,) * len(_OF_NAME), [(bytes, tuple)]
+_INDEX = COUNT, (_ROW,) * len(_OF_ALL), tuple
+_LISTED = str, lambda each: type(each) is bytes and len(each) == DIGEST_BYTES, COUNT
 
 
 class Excerpt(NamedTuple):
@@ -54,7 +52,7 @@ class Excerpt(NamedTuple):
         return packed
 
     def changes_to(self, other: Excerpt, name: str) -> Changes:
-        """Yield what turns these rows into the other ones."""
+        """Yield what turns these rows into the other ones. Raises ``ValueError`` or ``TypeError`` for garbage."""
         rows = zip(_OF_NAME, self.rows, other.rows, strict=True)
         changed = [(kind + name.encode(), new) for kind, old, new in rows if old != new]
         yield from ((key, row) for key, row in changed if row is not None)
@@ -77,8 +75,8 @@ def digest_of(packed: bytes) -> bytes:
 
 
 def names_in(catalog: Catalog) -> list[str]:
-    """Return the names that have rows."""
-    return list(dict.fromkeys([*catalog.states, *catalog.pasts, *catalog.seen]))
+    """Return the names that have rows. They are sorted, so that equal catalogs have the same index."""
+    return sorted({*catalog.states, *catalog.pasts, *catalog.seen})
 
 
 class Index(NamedTuple):
@@ -93,6 +91,13 @@ class Index(NamedTuple):
         """Raises ``ValueError``."""
         return cls(*unpacked(packed, _INDEX))
 
+    def listed(self) -> Iterator[tuple[str, bytes, int]]:
+        """Yield its ``excerpts``. Raises ``ValueError``."""
+        for each in self.excerpts:
+            if not fits(each, _LISTED):
+                raise ValueError("it has an unknown form")
+            yield each
+
     def changes_from(self, rows: Mapping[bytes, bytes]) -> Changes:
         """Yield those of its rows that differ from these."""
         return ((key, row) for key, row in zip(_OF_ALL, self.rows, strict=True) if row != rows.get(key))
@@ -103,18 +108,18 @@ class Frozen:
 
     def __init__(self, catalog: Catalog, position: int) -> None:
         self.position = position
-        self.index: tuple[bytes, int] | None = (
-            None  #: encoded, with its checksum; ``None`` until ``make_index`` is done
-        )
-        self.by_digest: dict[bytes, Excerpt] = {}
+        #: Encoded, with its checksum. It is ``None`` until ``make_index`` is done.
+        self.index: tuple[bytes, int] | None = None
+        self.by_digest: dict[bytes, tuple[bytes, int]] = {}  #: the excerpts, likewise: one may take many requests
         self._rows = tuple(map(catalog.rows.get, _OF_ALL))
         self._excerpts = {name: Excerpt.of(catalog, name) for name in names_in(catalog)}
 
     def make_index(self) -> Iterator[int]:
         """Yield its units of work."""
         listed = []
-        for name, excerpt in self._excerpts.items():
-            self.by_digest[digest := digest_of(packed := excerpt.encode())] = excerpt
+        for name in list(self._excerpts):
+            packed = self._excerpts.pop(name).encode()
+            self.by_digest[digest := digest_of(packed)] = packed, zlib.crc32(packed)
             listed.append((name, digest, len(packed)))
             yield 1 + len(packed) // BYTES_PER_UNIT
         packed = msgpack.packb(Index(self.position, self._rows, tuple(listed)))

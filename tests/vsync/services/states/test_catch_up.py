@@ -1,16 +1,17 @@
 """A member that is behind gets the catalog of another one."""
 
-from itertools import product
+from itertools import chain, product
 
 import pytest
 
 from tests.lab.ring.states.mutants import MUTANTS
 from tests.mutation import fails_with, named, reverted
 from tests.vsync.core.counted_cores import CountedCores, stored_states
+from vsync.services.groups.deferred_work import PORTION
 from vsync.services.states import catch_up
 from vsync.services.states.catalog import BLOCK, STATE, Catalog
 from vsync.services.states.catch_up import CatchUp
-from vsync.services.states.excerpts import Excerpt
+from vsync.services.states.excerpts import Excerpt, Frozen
 from vsync.services.states.own_copy import OwnCopy
 from vsync.store.copies import Copy
 from vsync.wire import versions
@@ -60,6 +61,52 @@ def test_the_longest_step_does_not_grow_with_the_logs():
         return cores.longest
 
     assert longest(30) < 1.5 * longest(10)
+
+
+def test_no_step_looks_at_each_block_of_a_long_log():
+    blocks = 10_000
+    cores, _ = returning(stored_states(1, range(blocks), position=5), stored_states(1, range(1, blocks + 1)))
+    cores.is_counting = True
+    cores.settle()
+    assert have_equal_rows(cores)
+    assert cores.longest < 5 * blocks
+
+
+def test_no_step_of_the_returning_node_checks_the_whole_index():
+    states = 1500
+    cores, log = returning(stored_states(states, range(0), position=5), stored_states(states, range(0)))
+    cores.until(lambda: cores.frame_bytes["STATE"] > states)  # the index is on its way
+    cores.is_counting = True
+    cores.until(lambda: log.is_current)
+    assert cores.longest < 20 * states
+
+
+def test_a_donor_encodes_an_excerpt_once_however_many_requests_it_takes(monkeypatch):
+    encoded, encode = [], Excerpt.encode
+    monkeypatch.setattr(Excerpt, "encode", lambda self: encoded.append(self) or encode(self))
+    cores, log = returning(Copy(), stored_states(1, range(3000)))
+    cores.until(lambda: log.is_current)
+    assert sum(bool(each.blocks) for each in encoded) == 1
+
+
+def test_equal_catalogs_have_the_same_index():
+    """Otherwise a node would begin again whenever a late answer makes it turn to another donor."""
+    rows = stored_states(3, range(1)).rows
+    one, other = Frozen(Catalog(rows), 1), Frozen(Catalog(dict(reversed(rows.items()))), 1)
+    list(chain(one.make_index(), other.make_index()))
+    assert one.index == other.index
+
+
+def test_large_messages_that_have_waited_for_the_rows_are_applied_in_portions():
+    cores, log = returning(stored_states(1, range(1), position=5), stored_states(1, range(1)))
+    cores.until(lambda: log.view and cores.cores[1].states.log.is_current)
+    log.backlog.portion, log.backlog.pause = 0, 10_000
+    cores.follow([client := cores.open(1)])
+    for _ in range(4):
+        cores.write(client, bytes(500_000))
+    log.backlog.portion, indexes = PORTION, set()
+    cores.until(lambda: indexes.add(log.catalog.states["s0"].index) or log.is_current)
+    assert indexes == {1, 2, 3, 4, 5}
 
 
 def interrupted(is_reached):
