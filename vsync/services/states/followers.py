@@ -111,7 +111,7 @@ class Followers:
             self.backlog.add(name, partial(self._push_entry, audience, index, entry), self._host.now, len(entry))
 
     def _push_entry(self, audience: _Audience, index: int, entry: bytes, name: str) -> Iterator[int]:
-        # Pushes of the same object share one frame.
+        # Pushes of the same object share one frame, within a portion.
         usual, last = {"group": name, "entry": entry, "last": False}, {"group": name, "entry": entry, "last": True}
         for session, follower in list(audience.followers.items()):
             if follower.credit > 0 and follower.index < index:  # one that has begun since then has it in its plan

@@ -30,7 +30,7 @@ def told(cores, member):
     return [push.kind for _, push in cores.pushes if push.session == member[1] and push.service == "states"]
 
 
-def test_a_large_write_is_encoded_once_and_sent_in_portions(cores):
+def test_a_large_write_is_shared_by_its_pushes_and_sent_in_portions(cores):
     members = members_of(cores, 40)
     cores.is_counting = True
     cores.write(members[0], LARGE)
