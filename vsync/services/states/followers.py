@@ -23,6 +23,10 @@ from vsync.services.states.messages import Place
 SERVICE = "states"
 CREDIT_BYTES = 2 << 20
 PUSH_BYTES = 200  #: counted for each push besides its entry
+#: Of one state. Beyond that the credits end, because a plan replaces any number of pushes. Nothing else would limit
+#: the delay: writers at other nodes do not wait for this one.
+WAITING_PUSHES = 50_000
+SKIPPED_PER_UNIT = 32  #: followers that get no push, for ``Backlog``
 MAX_UNANSWERED = 64  #: requests of one session about one name
 #: A portion that is so late shows that the node is short of CPU time. It then leaves half of that to other users.
 SLOW_US, LONGEST_REST_US = 20_000, 500_000
@@ -113,12 +117,15 @@ class Followers:
     def _push_entry(self, audience: _Audience, index: int, entry: bytes, name: str) -> Iterator[int]:
         # Pushes of the same object share one frame, within a portion.
         usual, last = {"group": name, "entry": entry, "last": False}, {"group": name, "entry": entry, "last": True}
-        for session, follower in list(audience.followers.items()):
-            if follower.credit > 0 and follower.index < index:  # one that has begun since then has it in its plan
-                follower.credit -= len(entry) + PUSH_BYTES
-                self._host.push(session, SERVICE, "entry", usual if follower.credit > 0 else last)
-                yield len(entry) // BYTES_PER_UNIT
-            yield 1
+        followers = audience.followers
+        is_behind = (audience.index - index) * len(followers) > WAITING_PUSHES
+        # One that has begun since then has the entry in its plan.
+        due = [(session, each) for session, each in followers.items() if each.credit > 0 and each.index < index]
+        yield (len(followers) - len(due)) // SKIPPED_PER_UNIT
+        for session, follower in due:
+            follower.credit = 0 if is_behind else follower.credit - len(entry) - PUSH_BYTES
+            self._host.push(session, SERVICE, "entry", usual if follower.credit > 0 else last)
+            yield 1 + len(entry) // BYTES_PER_UNIT
 
     def reset(self, names: Iterable[str]) -> None:
         """Let the programs of these states begin again."""

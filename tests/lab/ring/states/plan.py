@@ -69,6 +69,7 @@ TINY: dict[str, tuple[float, tuple[int, ...]]] = {
     "vsync.services.states.catch_up.PATIENCE": (0.5, (0, 1)),
     "vsync.services.states.service.BYTES_PER_WORK": (0.2, (4,)),
     "vsync.services.states.service.PUSHES_PER_WORK": (0.2, (1,)),
+    "vsync.services.states.followers.WAITING_PUSHES": (0.4, (0, 2)),
 }
 
 

@@ -58,7 +58,7 @@ def test_a_deletion_does_not_overtake_an_entry(cores):
     assert {tuple(told(cores, member)) for member in members} == {("entry", "reset")}
 
 
-@fails_with(reverted(Followers._push_entry, " and follower.index < index", ""))
+@fails_with(reverted(Followers._push_entry, " and each.index < index", ""))
 def test_a_member_is_not_sent_the_waiting_entries_that_its_plan_has(cores):
     """It would ignore them, and with them the end of its credit."""
     members = members_of(cores, 40)
@@ -70,6 +70,23 @@ def test_a_member_is_not_sent_the_waiting_entries_that_its_plan_has(cores):
         members[0], "states", "follow", group="s0", writer=b"w", generation=GENERATION, reloads=0, index=2
     )
     assert (plan["index"], told(cores, members[0])) == (3, ["entry"])
+
+
+@fails_with(reverted(Followers._push_entry, "0 if is_behind else", "0 if False else"))
+def test_members_ask_for_a_plan_if_another_node_writes_faster_than_theirs_can_push(cores, monkeypatch):
+    """Nothing slows that writer down, and each reply to a member waits behind all earlier entries."""
+    monkeypatch.setattr("vsync.services.states.followers.WAITING_PUSHES", 200)
+    members = members_of(cores, 40)
+    cores.follow([writer := cores.open(1)])
+    slow_down(cores)
+    cores.cores[2].states._followers.backlog.portion = 10
+    for _ in range(40):
+        cores.write(writer, b"small")
+    assert cores.call(members[0], "states", "sync", group="s0") == {"index": 41}
+    entries = [push for _, push in cores.pushes if push.kind == "entry"]
+    for member in members:
+        *earlier, last = (push.data["last"] for push in entries if push.session == member[1])
+        assert (any(earlier), last, len(earlier) < 5) == (False, True, True)
 
 
 def test_a_write_is_charged_by_its_bytes_and_members(cores):
