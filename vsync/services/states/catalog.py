@@ -44,7 +44,8 @@ USED, TOO_MANY_USED = "used", "too_many_used"
 
 #: For ``Catalog.take_row``, in such an order that each block has its state at any time. ``None`` deletes a row.
 Changes = Iterator[tuple[bytes, bytes | None]]
-_K, _V = TypeVar("_K"), TypeVar("_V")
+_K = TypeVar("_K")
+_V = TypeVar("_V")
 
 
 class Past(NamedTuple):
