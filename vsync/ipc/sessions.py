@@ -12,8 +12,15 @@ from vsync.service import Credentials
 
 MAX_UNSENT = 16 << 20  #: bytes; a client that leaves more than this unread is disconnected
 
-#: The pushes of one list of outputs, by service, kind and ``id`` of the data: many sessions may get the same one.
-Encoded = dict[tuple[str, str, int], bytes]
+#: The frames of recent pushes, by service, kind and ``id`` of the data, because many sessions may get the same one.
+#: Each has its data with it, so that no other object can get that id.
+Encoded = dict[tuple[str, str, int], tuple[bytes, Any]]
+LARGE_PUSH = 16 << 10  #: bytes
+
+
+def still_shared(encoded: Encoded) -> Encoded:
+    """Return the frames to keep after a list of outputs: a large push reaches its sessions in many portions."""
+    return dict([each for each in encoded.items() if len(each[1][0]) >= LARGE_PUSH][-2:])
 
 
 class Session(ABC):

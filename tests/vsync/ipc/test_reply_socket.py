@@ -17,10 +17,11 @@ from tests.mutation import fails_with, reverted
 from tests.waiting import until
 from vsync.core import outputs
 from vsync.errors import NotConnected, RequestFailed
-from vsync.ipc import room, socket_channel
+from vsync.ipc import room, socket_channel, socket_session
 from vsync.ipc.framing import Decoder, encode
 from vsync.ipc.reply import Reply
 from vsync.ipc.reply_socket import MAX_DIRECT_REPLY
+from vsync.ipc.sessions import LARGE_PUSH
 from vsync.ipc.socket_channel import SocketChannel
 from vsync.ipc.socket_session import SocketSession
 
@@ -118,6 +119,18 @@ def test_a_reply_does_not_overtake_a_push(channel):
     assert channel.wait_for(reply, LONG_S)
     assert handled == [True]
     warm_up(channel)
+
+
+def test_a_large_push_is_encoded_once_for_all_its_portions(channel, served, monkeypatch):
+    data, received, frames = {"entry": bytes(LARGE_PUSH)}, [], []
+    channel.on_push("fake", lambda kind, data: received.append(data))
+    monkeypatch.setattr(socket_session, "encode", lambda frame: frames.append(frame) or encode(frame))
+    for _ in range(3):
+        served.loop.post(
+            lambda: served.core.out.append(outputs.Push(channel.welcome["session"], "fake", "k", data))
+        )
+    until(lambda: received == [data] * 3)
+    assert len(frames) == 1
 
 
 def test_both_ends_count_the_frames_alike(channel, connect, served):

@@ -33,8 +33,12 @@ class Backlog:
         self._credit = 0
         self._now = -1
 
-    def add(self, group: str, job: Job, now: int, size: int = 0) -> None:
-        """Run a job now, as far as the portion goes. It keeps ``size`` bytes until it is done."""
+    def add(self, group: str, job: Job, now: int, size: int = 0, hurries: bool = True) -> None:
+        """Run a job now, as far as the portion goes. It keeps ``size`` bytes until it is done.
+
+        Unless it ``hurries``, it leaves earlier jobs of its group to ``fire``.
+        """
+        hurries = hurries or group not in self.queues
         if now != self._now:
             self._now, self._credit = now, self.portion
         if not self.queues and self._credit > 0 and self._run(group, job(group)):
@@ -44,7 +48,7 @@ class Backlog:
         room = max(self.bytes, MAX_BYTES)
         self.bytes += size
         self._soon[group] = None
-        while group in self.queues and (self._credit > 0 or self.bytes > room):
+        while group in self.queues and ((hurries and self._credit > 0) or self.bytes > room):
             self._step(group)
         self._plan(now)
 

@@ -43,7 +43,7 @@ class Donor:
             return
         if asked.key == ROWS:
             if self._whole is None or self._whole[0] < asked.least:
-                packed = msgpack.packb((position, list(self._copy.rows().items())))
+                packed = msgpack.packb((position, sorted(self._copy.rows().items())))
                 self._whole = position, packed, zlib.crc32(packed)
             self._serve(node, asked, *self._whole[1:])
         elif asked.key == INDEX:

@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 
 from vsync.errors import Backpressure, RequestFailed
 from vsync.service import Host
-from vsync.services.groups.deferred_work import Backlog
+from vsync.services.groups.deferred_work import Backlog, Job
 from vsync.services.groups.table import BYTES_PER_UNIT
 from vsync.services.states.messages import Place
 
@@ -28,8 +28,9 @@ PUSH_BYTES = 200  #: counted for each push besides its entry
 WAITING_PUSHES = 50_000
 SKIPPED_PER_UNIT = 32  #: followers that get no push, for ``Backlog``
 MAX_UNANSWERED = 64  #: requests of one session about one name
-#: A portion that is so late shows that the node is short of CPU time. It then leaves half of that to other users.
-SLOW_US, LONGEST_REST_US = 20_000, 500_000
+#: A portion that is so late shows that the node is short of CPU time. It then rests for a multiple of the
+#: delay, which leaves most of its time to the token and to other users.
+SLOW_US, RESTS, LONGEST_REST_US = 20_000, 3, 500_000
 
 Outcome = Mapping[str, Any] | RequestFailed
 
@@ -75,9 +76,13 @@ class Followers:
             return
         self._has_rested = now - due > SLOW_US and not self._has_rested
         if self._has_rested:
-            self.backlog.due = now + min(now - due, LONGEST_REST_US)
+            self.backlog.due = now + min(RESTS * (now - due), LONGEST_REST_US)
         else:
             self.backlog.fire(now)
+
+    def _send(self, name: str, job: Job, size: int) -> None:
+        # Otherwise each request of a member would start another portion, and one turn of the loop would have many.
+        self.backlog.add(name, job, self._host.now, size, hurries=False)
 
     def of(self, request: Request) -> Follower:
         """Return the follower that has made a request. Raises ``RequestFailed``."""
@@ -112,10 +117,10 @@ class Followers:
         """Send a new entry."""
         if audience := self.by_name.get(name):
             audience.index = index
-            self.backlog.add(name, partial(self._push_entry, audience, index, entry), self._host.now, len(entry))
+            self._send(name, partial(self._push_entry, audience, index, entry), len(entry))
 
     def _push_entry(self, audience: _Audience, index: int, entry: bytes, name: str) -> Iterator[int]:
-        # Pushes of the same object share one frame, within a portion.
+        # Pushes of the same object share one frame.
         usual, last = {"group": name, "entry": entry, "last": False}, {"group": name, "entry": entry, "last": True}
         followers = audience.followers
         is_behind = (audience.index - index) * len(followers) > WAITING_PUSHES
@@ -157,7 +162,7 @@ class Followers:
     def answer(self, request: Request, outcome: Outcome, size: int = 0) -> None:
         """Reply, unless a new view has already done so. ``size``: about how many bytes a large result has."""
         if self.forget(request):
-            self.backlog.add(request.name, partial(self._reply, request, outcome, size), self._host.now, size)
+            self._send(request.name, partial(self._reply, request, outcome, size), size)
 
     def _reply(self, request: Request, outcome: Outcome, size: int, _: str) -> Iterator[int]:
         if isinstance(outcome, RequestFailed):

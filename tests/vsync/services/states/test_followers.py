@@ -4,6 +4,7 @@ import pytest
 
 from tests.mutation import fails_with, reverted
 from tests.vsync.core.counted_cores import GENERATION, CountedCores, stored_states
+from vsync.core.core import Push
 from vsync.services.states.followers import Followers
 
 LARGE = bytes(500_000)
@@ -91,7 +92,30 @@ def test_members_ask_for_a_plan_if_another_node_writes_faster_than_theirs_can_pu
 
 def test_a_write_is_charged_by_its_bytes_and_members(cores):
     def work(name, data):
-        return cores.cores[1].states.new_work("write", {"group": name, "writes": [data]})
+        core, client = cores.cores[1], cores.open(1)
+        core.admission.left = 0
+        cores.post(client, "states", "write", group=name, writes=[data])
+        return core.admission.waiting[client[1]][0].work
 
     members_of(cores, 40)
     assert 1 == work("s1", b"small") < work("s0", b"small") < work("s1", LARGE) < work("s0", LARGE) / 4
+
+
+def test_the_members_of_a_write_do_not_inflate_the_allowance(cores):
+    """Their pushes do not delay the token, so the node would conclude that so much work fits into a visit."""
+    (writer, *_), admission = members_of(cores, 40), cores.cores[2].admission
+    left = admission.left
+    cores.post(writer, "states", "write", group="s0", serial=1, seen=0, version=0, writes=[b"small"])
+    assert admission.left == left - 1
+
+
+def test_a_node_that_is_late_rests_between_the_portions(cores):
+    members, core = members_of(cores, 40), cores.cores[2]
+    cores.post(members[0], "states", "write", group="s0", serial=1, seen=0, version=0, writes=[LARGE])
+    cores.until(lambda: cores.pushes)
+    counts = []
+    for delay in 100_000, 250_000, 50_000:
+        cores.now += delay
+        core.states.fire(cores.now)
+        counts.append(sum(type(output) is Push for output in core.take_outputs()))
+    assert [bool(count) for count in counts] == [False, False, True]
