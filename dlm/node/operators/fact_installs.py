@@ -108,8 +108,9 @@ class FactInstalls:
             if code == BUSY:
                 self._cached.make_way(key)
         if effect.node == self._replica.me and (asked := self._asked.pop(effect.ticket, None)) is not None:
-            if effect.refused is None:
-                self._confirmations.reply_when_stable(*asked, {"retry": VIEW})
+            if effect.refused is None:  # a member that has left may have applied and stored it in its own view
+                view = self._replica.table.facts.await_view()
+                self._confirmations.reply_when_stored(*asked, {"retry": VIEW}, view)
             else:
                 self._confirmations.reply_when_stored(*asked, {"refused": [*map(list, effect.refused.items())]})
 

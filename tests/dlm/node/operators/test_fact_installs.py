@@ -17,7 +17,9 @@ from tests.dlm.raw_sessions import Raw, secret
 from tests.dlm.recipes.facts import ANN, BOB, FactStage
 from tests.lab.locks.facts.mutants import MUTANTS
 from tests.lab.locks.rules import TableRules
+from tests.lab.ring.frame_faults import TYPE_AT
 from tests.mutation import fails_with, named, reverted
+from vsync.wire.frames import FrameType
 
 KEY = b"\0" + COUNTER
 DONE = {"refused": []}
@@ -127,6 +129,34 @@ def test_a_message_that_a_view_has_dropped_is_void():
     assert stage.locks.lockers[1].installs._asked
     assert client.result(asked) == {"retry": "view"}
     assert stage.add(2) == 1
+
+
+def applied_only_by_a_node_that_leaves(stage):
+    """The others lack an earlier packet of node 3, so only that applies the message. Their disks hang."""
+    stage.hang(1, 2)
+    stage.cluster.network.drop = lambda src, dst, frame: src == 3 and frame[TYPE_AT] != FrameType.TOKEN
+    Raw(stage, 3).send("space_create", space="gap")
+    stage.until(lambda: b"gap" in stage.cluster[3].copies["facts"].rows)
+    client = Raw(stage, 1)
+    rid = client.send("install_facts", rows=[counter(5)])
+    stage.until(lambda: KEY in stage.cluster[3].copies["facts"].rows)
+    stage.cluster.partition({3}, {1, 2})
+    stage.cluster.network.drop = None
+    stage.until(lambda: stage.cluster[1].core.view.nodes == (1, 2))
+    stage.cluster.advance(LEASE_S / 2)
+    return client, rid
+
+
+@fails_with(named(MUTANTS, "an installation is called void before its new view is stored"))
+def test_a_message_that_was_called_void_does_not_return_with_the_copy_of_a_departed_node():
+    stage = FactStage()
+    client, rid = applied_only_by_a_node_that_leaves(stage)
+    assert rid not in client.results
+    stage.repair()
+    assert client.result(rid) == {"retry": "view"}
+    stage.cluster.heal()
+    stage.power_cut(1, 2, 3)
+    assert stage.add(1, None) == 0
 
 
 def test_a_node_that_drops_out_says_that_the_result_is_unknown():
