@@ -219,6 +219,7 @@ class _Asked(NamedTuple):
     rid: int
     key: bytes
     view: RingId
+    adds: bool
 
 
 class Counts:
@@ -245,7 +246,7 @@ class Counts:
             self._host.reply(session, rid, {"retry": retry})
             return
         self._ticket += 1
-        self._asked[self._ticket] = _Asked(session, rid, key, replica.table.ring)
+        self._asked[self._ticket] = _Asked(session, rid, key, replica.table.ring, amount is not None)
         # The table compares numbers of counters, so that it also sees the requests that are in flight.
         more = room(replica, who, LEAST_BYTES) if may_create else 0
         allowed = more and more + count_pins(replica.table.waits, Purpose.COUNTER.account(who.uid))
@@ -279,8 +280,8 @@ class Counts:
 
         # Even a refusal waits for all members: if the view changes first, they may apply it with another result.
         position = max(facts.needed(asked.key), facts.base) if type(effect.result) is bytes else 0
-        # A message that is void here may have been applied and stored in its own view, by a member that has left.
-        if asked.view != self._replica.table.ring:
+        # An addition that is void here may have been applied and stored in its own view, by a member that has left.
+        if asked.adds and asked.view != self._replica.table.ring:
             position = max(position, facts.await_view())
         self._confirmations.reply_when_stored(asked.session, asked.rid, reply, position)
 

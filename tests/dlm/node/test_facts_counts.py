@@ -171,6 +171,19 @@ def test_a_count_from_an_earlier_view_is_void():
     assert stage.add(2) == 1
 
 
+def test_a_read_from_an_earlier_view_does_not_wait_for_the_disks():
+    stage = DiskStage()
+    stage.add(1, 7)
+    stage.hang(1, 2)
+    client, let_go = Raw(stage, 1), stage.delay_messages(1)
+    rid = client.send("count", name=COUNTER)
+    stage.stop(3)
+    stage.until(lambda: len(stage.cluster[1].core.view.members) == 2)
+    let_go()
+    assert stage.add(1, None) == 7
+    assert not stage.is_unanswered(client, rid)
+
+
 def test_a_node_that_stops_answers_what_it_has_added_and_then_says_so():
     stage = DiskStage()
     stage.hang(2, 3)
