@@ -191,7 +191,7 @@ def _end(table: TableState, space: Space, out: Effects) -> None:
         if key.startswith(space.prefix):
             table.find(key)
     table.spaces.remove(space)
-    table.facts.space_removed(space, table.applied, has_names=space.name in table.spaces.names)
+    table.facts.space_removed(space, table.applied)
     table.failures.relax(space.name, 0)
     out.append(LockspaceEnded(space.name))
 

@@ -116,13 +116,14 @@ class Facts:
             self.created[space.name] = position
         self._changed(space.name.encode(), position)
 
-    def space_removed(self, space: Space, position: int, *, has_names: bool) -> None:
+    def space_removed(self, space: Space, position: int) -> None:
         """A lockspace was released, with the pins in it."""
         self.created.pop(space.name, None)
-        pinned = [key for key in self.rows if key.startswith(space.prefix)] if has_names else []
+        charges = self._by_space.pop(space.prefix, {})
+        pinned = [key for key in self.rows if key.startswith(space.prefix)] if charges else []
         self._put(space.name.encode(), None)
         self._changed(space.name.encode(), position)
-        for user, size in self._by_space.pop(space.prefix, {}).items():
+        for user, size in charges.items():
             _add(self.charged, user, -size)
         for key in pinned:
             del self.rows[key]

@@ -131,3 +131,16 @@ def test_all_that_the_last_release_allowed_of_the_library_fits():
     key, row = key_of("s" * MAX_SPACE_NAME, bytes(MAX_NAME)), (Purpose.GROUP.account(USER), bytes(SMALL_VALUE))
     assert charge(key, msgpack.packb(row)) == LEAST_BYTES
     assert facts.QUOTA // LEAST_BYTES >= 201_100
+
+
+class Unlisted(dict):
+    def __iter__(self):
+        raise AssertionError("all rows were read")
+
+
+def test_the_release_of_a_lockspace_without_pins_reads_no_rows(stage):
+    client, table = Raw(stage, 1, USER), stage.locks.lockers[1].table
+    client.call("space_create", space="s")
+    client.lock(next(_handles), b"plain", space="s")
+    table.facts.rows = stage.locks.lockers[1].store.rows = Unlisted(table.facts.rows)
+    assert client.call("space_release", space="s", force=2) == {}
