@@ -67,7 +67,7 @@ MUTANTS = (
         (lineage.overtakes, FIRST, "return False"), needs=episodes("overtake")),
     # counters and the quota
     Mutant("an addition is called void before its new view is stored", "FACT-INVENTED",
-        (Counts.outcome, "if asked.adds and asked.view != self._replica.table.ring:", "if False:"), is_scripted=True),
+        (Counts.outcome, "if asked.adds and ", "if False and "), is_scripted=True),
     Mutant("a user has room for any number of facts", "FACT-QUOTA",
         (room, FIRST, "return NO_QUOTA"), needs=lambda plan: plan.quota > 0 and "job" in plan.calls),
     # time zones
