@@ -116,15 +116,14 @@ class Blocks:
         self.unwritten[key] = data
         self.unwritten_bytes += len(data)
 
-    def remove(self, key: bytes) -> None:
-        """The service no longer needs a block."""
-        self.wanted.pop(key, None)
-        self._uncollected.pop(key, None)
-        self.missing.pop(key, None)
-        self.damaged.pop(key, None)
-        if key in self.unwritten:
+    def remove(self, *keys: bytes) -> None:
+        """The service no longer needs these blocks. They may be all those of a large state."""
+        for pending in self.wanted, self._uncollected, self.missing, self.damaged:
+            for key in pending.keys() & keys if pending else ():
+                del pending[key]
+        for key in self.unwritten.keys() & keys:
             self._take_unwritten(key)
-        if key in self._on_disk:
+        for key in filter(self._on_disk.__contains__, keys):
             (self._superseded if self._is_stored(key) else self._unneeded)[key] = None
 
     def lacks(self, key: bytes) -> bool:

@@ -466,10 +466,12 @@ class Catalog:
 
     def _remove_blocks(self, state: State, owner: bytes, up_to: int = 1 << 64) -> None:
         blocks = state.blocks.pop(owner, [])
-        for key in (key for order, key in blocks if order <= up_to):
+        end = bisect_left(blocks, (up_to + 1,))
+        for _, key in blocks[:end]:
             self.removed.append(key)
-            self._set(BLOCK + key, None)
-        if rest := [block for block in blocks if block[0] > up_to]:
+            self._changed[BLOCK + key] = None
+            del self.rows[BLOCK + key]
+        if rest := blocks[end:]:
             state.blocks[owner] = rest
 
     def _remove_all_blocks(self, state: State) -> None:

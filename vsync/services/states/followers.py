@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import takewhile
 from typing import Any, NamedTuple
 
 from vsync.errors import Backpressure, RequestFailed
@@ -59,6 +60,8 @@ class Follower:
 class _Audience:
     index: int = 0  # of the last confirmed entry
     followers: dict[int, Follower] = field(default_factory=dict)  # by session
+    #: Its view has ended. The next plans have the entries that still wait, and a new ring needs the node's time.
+    is_outdated: bool = False
 
 
 class Followers:
@@ -67,6 +70,7 @@ class Followers:
     def __init__(self, host: Host) -> None:
         self.by_name: dict[str, _Audience] = {}
         self.backlog = Backlog()
+        self.backlog.portion = (self.backlog.portion + 1) // 2  # the same turn may have a portion of the groups
         self._host, self._has_rested = host, False
         self._unanswered: dict[str, dict[int, list[int]]] = {}  # by name and session
 
@@ -127,7 +131,7 @@ class Followers:
         # One that has begun since then has the entry in its plan.
         due = [(session, each) for session, each in followers.items() if each.credit > 0 and each.index < index]
         yield (len(followers) - len(due)) // SKIPPED_PER_UNIT
-        for session, follower in due:
+        for session, follower in takewhile(lambda _: not audience.is_outdated, due):
             follower.credit = 0 if is_behind else follower.credit - len(entry) - PUSH_BYTES
             self._host.push(session, SERVICE, "entry", usual if follower.credit > 0 else last)
             yield 1 + len(entry) // BYTES_PER_UNIT
@@ -201,6 +205,8 @@ class Followers:
                     self._host.refuse(session, rid, "again", "the view has changed")
                 yield len(rids)
 
+        for audience in self.by_name.values():
+            audience.is_outdated = True
         self.reset(list(self.by_name))
         unanswered, self._unanswered = self._unanswered, {}
         self.backlog.sweep(unanswered, refuse, self._host.now)

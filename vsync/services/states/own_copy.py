@@ -101,8 +101,7 @@ class OwnCopy:
         if catalog.added or catalog.removed:
             for key, data in catalog.added.items():
                 self.blocks.add(key, data)
-            for key in catalog.removed:
-                self.blocks.remove(key)
+            self.blocks.remove(*catalog.removed)
             catalog.added, catalog.removed = {}, []
 
     # -- drafts

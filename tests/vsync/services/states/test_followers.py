@@ -101,11 +101,11 @@ def test_a_write_is_charged_by_its_bytes_and_members(cores):
     assert 1 == work("s1", b"small") < work("s0", b"small") < work("s1", LARGE) < work("s0", LARGE) / 4
 
 
-def test_the_members_of_a_write_do_not_inflate_the_allowance(cores):
-    """Their pushes do not delay the token, so the node would conclude that so much work fits into a visit."""
+def test_that_charge_does_not_inflate_the_allowance(cores):
+    """The token is hardly delayed, so the node would conclude that so much work fits into a visit."""
     (writer, *_), admission = members_of(cores, 40), cores.cores[2].admission
     left = admission.left
-    cores.post(writer, "states", "write", group="s0", serial=1, seen=0, version=0, writes=[b"small"])
+    cores.post(writer, "states", "write", group="s0", serial=1, seen=0, version=0, writes=[bytes(50_000)])
     assert admission.left == left - 1
 
 
@@ -119,3 +119,15 @@ def test_a_node_that_is_late_rests_between_the_portions(cores):
         core.states.fire(cores.now)
         counts.append(sum(type(output) is Push for output in core.take_outputs()))
     assert [bool(count) for count in counts] == [False, False, True]
+
+
+def test_entries_that_still_wait_at_a_view_change_come_with_the_next_plan(cores):
+    members = members_of(cores, 40)
+    slow_down(cores)
+    cores.post(members[0], "states", "write", group="s0", serial=1, seen=0, version=0, writes=[LARGE])
+    cores.until(lambda: cores.pushes)
+    cores.cores[1].reform("a test")
+    cores.settle()
+    assert (told(cores, members[0]), told(cores, members[-1])) == (["entry", "reset"], ["reset"])
+    args = {"group": "s0", "writer": b"w", "generation": GENERATION, "reloads": 0, "index": 1}
+    assert cores.call(members[-1], "states", "follow", **args)["index"] == 2

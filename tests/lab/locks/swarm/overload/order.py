@@ -74,7 +74,7 @@ class OrderRules:
         if _is_new(verb, args):
             self.progress_at = self._node.cluster.scheduler.now
             states = self._node.core.states
-            write = states.new_work(verb, args) + states.deferred_work(verb, args)
+            write = states.new_work(verb, args) + states.further_work(verb, args)
             self._largest = max(self._largest, len(args.get("locks", ())), write)
             self._count_turn(self._node.core.sessions[session].uid)
         request(session, rid, verb, args, now)
