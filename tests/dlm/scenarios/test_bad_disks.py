@@ -9,6 +9,7 @@ import dlm
 import vsync
 from dlm.testing.clusters import MemoryCluster
 from tests.live.facts import add, run_job
+from vsync.store.store import STALL_US
 
 FULL = "database or disk is full"
 troubles = pytest.mark.parametrize("problem", ["", FULL], ids=["hung", "full"])
@@ -101,6 +102,7 @@ def test_without_a_quorum_of_disks_only_the_facts_wait_and_their_calls_name_the_
     locks, runs = cluster.connect("a"), []
     disks.spoil(nodes, problem)
     unknown = failure(cluster, add, locks, timeout=0.3)
+    cluster.advance(STALL_US / 1e6)  # the timeout is real, so the virtual clock may not have come so far
     refused = failure(cluster, add, locks, timeout=0.3)
     late = failure(cluster, run_job, locks, "new", runs.append, timeout=0.3)
     assert (isinstance(unknown, dlm.LockLost), type(refused), type(late)) == (True, *[dlm.LockTimeout] * 2)
