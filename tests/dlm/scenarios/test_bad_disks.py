@@ -127,6 +127,7 @@ def test_a_running_job_keeps_its_lock_in_a_restart_while_most_disks_are_full(clu
         take_ordinary_locks(cluster)
         disks.repair()
 
+    cluster.advance(1)  # until then, only the node that restarts may know that the lockspace is confirmed
     locks = cluster.connect("a")
     assert run_job(locks, "long", job, keep=True)
     assert not run_job(cluster.connect("b"), "long")
