@@ -15,7 +15,8 @@ def filled(keys):
 
 
 def test_moving_a_key_does_not_copy_the_dictionary():
-    entries, move = filled(15_000), changes({"new": 1, 0: MISSING}, LIMIT)
+    """The dictionary is larger than the decoder's buffer, whose peak would hide the copy."""
+    entries, move = filled(60_000), changes({"new": 1, 0: MISSING}, LIMIT)
     reference = Entries()
     peaks = []
     for each in reference, entries:
@@ -24,7 +25,7 @@ def test_moving_a_key_does_not_copy_the_dictionary():
         peaks.append(tracemalloc.get_traced_memory()[1])
         tracemalloc.stop()
     assert peaks[1] < peaks[0] + 10_000
-    assert (len(entries), entries.get("new"), 0 in entries) == (15_000, 1, False)
+    assert (len(entries), entries.get("new"), 0 in entries) == (60_000, 1, False)
 
 
 def test_no_other_thread_can_see_a_part_of_it():
