@@ -53,9 +53,10 @@ if TYPE_CHECKING:
     from vsync.replicas.aio import AsyncReplica
     from vsync.replicas.async_dictionary import AsyncReplicatedDict
     from vsync.replicas.dictionary import ReplicatedDict
-    from vsync.replicas.entries import MISSING
     from vsync.replicas.replay import is_replay
     from vsync.replicas.replica import Replica
+    from vsync.replicas.values import MISSING
+    from vsync.replicas.watches import AsyncDictWatch, DictWatch
     from vsync.runtime.node import Node
     from vsync.transport.cluster_key import ClusterKey, load_key
     from vsync.transport.config import TransportConfig
@@ -64,16 +65,17 @@ if TYPE_CHECKING:
 __version__ = "0.8.0.dev0"
 
 __all__ = [
-    "MISSING", "AsyncClient", "AsyncGroup", "AsyncGroupWatch", "AsyncReplica", "AsyncReplicatedDict",
-    "Backpressure", "Client", "ClusterConfig", "ClusterKey", "ClusterView", "ConfigError", "Diverged",
-    "ForkedProcess", "Group", "GroupWatch", "Message", "MessageTooLarge", "Node", "NodeLife", "NotConnected",
-    "NotMember", "NotSafe", "OutdatedMember", "Part", "Peer", "Process", "Replica", "ReplicatedDict",
-    "RequestFailed", "ResultLost", "SnapshotError", "StateDirectoryError", "StateLost", "Timing",
+    "MISSING", "AsyncClient", "AsyncDictWatch", "AsyncGroup", "AsyncGroupWatch", "AsyncReplica",
+    "AsyncReplicatedDict", "Backpressure", "Client", "ClusterConfig", "ClusterKey", "ClusterView", "ConfigError",
+    "DictWatch", "Diverged", "ForkedProcess", "Group", "GroupWatch", "Message", "MessageTooLarge", "Node",
+    "NodeLife", "NotConnected", "NotMember", "NotSafe", "OutdatedMember", "Part", "Peer", "Process", "Replica",
+    "ReplicatedDict", "RequestFailed", "ResultLost", "SnapshotError", "StateDirectoryError", "StateLost", "Timing",
     "TransportConfig", "TransportError", "View", "VsyncError", "connect", "delete_state", "is_replay", "load_key",
 ]  # fmt: skip
 
 _HOME = {
     "AsyncClient": "vsync.client.aio",
+    "AsyncDictWatch": "vsync.replicas.watches",
     "AsyncGroup": "vsync.client.aio",
     "AsyncGroupWatch": "vsync.client.aio",
     "AsyncReplica": "vsync.replicas.aio",
@@ -82,9 +84,10 @@ _HOME = {
     "ClusterConfig": "vsync.types.views",
     "ClusterKey": "vsync.transport.cluster_key",
     "ClusterView": "vsync.client.events",
+    "DictWatch": "vsync.replicas.watches",
     "Group": "vsync.client.group",
     "GroupWatch": "vsync.client.watch",
-    "MISSING": "vsync.replicas.entries",
+    "MISSING": "vsync.replicas.values",
     "Message": "vsync.client.events",
     "Node": "vsync.runtime.node",
     "NodeLife": "vsync.client.events",

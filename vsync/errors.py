@@ -73,7 +73,18 @@ class StateLost(VsyncError):
 
 
 class ResultLost(VsyncError):
-    """A write was applied, but its member was so far behind that it loaded a checkpoint instead of applying it."""
+    """The result of a write is unavailable.
+
+    From a :class:`~vsync.Replica`, ``delete`` or ``compare_and_set``, it means that the write was applied, but its
+    member was so far behind that it loaded a checkpoint instead of applying it.
+
+    ``commit``, ``modify`` and guarded writes raise it for every unknown outcome, including a write that may still
+    be applied later. If their time has ended, it is also a ``TimeoutError``.
+    """
+
+
+class ResultOverdue(ResultLost, TimeoutError):
+    """A write has been sent, and has had no answer in time."""
 
 
 class Diverged(VsyncError):

@@ -14,8 +14,8 @@ from vsync.helpers.late_import import late_import
 from vsync.ipc.channel import CLOSED_BY_PROGRAM
 
 #: For threads and for asyncio. They are imported at the first use, so that other programs start no slower.
-THREADS = ("vsync.client.client", "ThreadConnection"), ("vsync.replicas.dictionary", "ReplicatedDict")
-ASYNCIO = ("vsync.client.aio", "LoopConnection"), ("vsync.replicas.async_dictionary", "AsyncReplicatedDict")
+THREADS = ("vsync.client.client", "ThreadConnection"), ("dlm.client.dictionary", "ReplicatedDict")
+ASYNCIO = ("vsync.client.aio", "LoopConnection"), ("dlm.client.aio.dictionary", "AsyncReplicatedDict")
 
 
 def new_dictionary(

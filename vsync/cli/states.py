@@ -45,7 +45,8 @@ def states() -> None:
 def ls(url: str | None, as_json: bool) -> int:
     """List the states that you may read.
 
-    SIZE is that of the newest checkpoint, and LOG that of the writes since then.
+    KIND is dictionary or replica. A state that only the library of 0.7.0 has saved has none. SIZE is all that a
+    program loads: the newest checkpoint, and the writes since then, which LOG shows by themselves.
     """
     from vsync.replicas.admin import list_states
 
@@ -55,7 +56,8 @@ def ls(url: str | None, as_json: bool) -> int:
         print_json({"states": rows, "doubt": doubt})
         return 0
     if rows:
-        show_all(("NAME", "OWNER", "MODE", "SIZE", "LOG", "VERSION", "STATE"), [_cells(row) for row in rows])
+        columns = "NAME", "KIND", "OWNER", "MODE", "SIZE", "LOG", "VERSION", "STATE"
+        show_all(columns, [_cells(row) for row in rows])
     else:
         say("No replicated states.")
     for why in sorted({row["lost"] for row in rows} - {""}):
@@ -68,9 +70,12 @@ def ls(url: str | None, as_json: bool) -> int:
 def _cells(row: StateRow) -> tuple[object, ...]:
     word = "lost" if row["lost"] else "ok" if row["exists"] else "being created"
     if row["permissions"] is None:
-        return row["name"], "-", "-", "-", "-", "-", word
-    owner, sizes = f"{row['owner']}:{row['group']}", map(size_text, (row["size"], row["log_size"]))
-    return row["name"], owner, f"{row['permissions']:04o}", *sizes, row["version"], word
+        return row["name"], "-", "-", "-", "-", "-", "-", word
+    owner, sizes = (
+        f"{row['owner']}:{row['group']}",
+        map(size_text, (row["size"] + row["log_size"], row["log_size"])),
+    )
+    return row["name"], row["kind"] or "-", owner, f"{row['permissions']:04o}", *sizes, row["version"], word
 
 
 @states.command()

@@ -28,7 +28,9 @@ def seconds_to_wait(timeout: SupportsFloat | timedelta | None) -> float | None:
     return None if seconds > MAX_SECONDS else max(seconds, 0)
 
 
-def countdown(timeout: SupportsFloat | timedelta | None) -> Callable[[], float | None]:
+def countdown(
+    timeout: SupportsFloat | timedelta | None, clock: Callable[[], float] = time.monotonic
+) -> Callable[[], float | None]:
     """Return a function that tells how much of a timeout is left, for a call that waits several times."""
-    seconds, began = seconds_to_wait(timeout), time.monotonic()
-    return lambda: None if seconds is None else max(began + seconds - time.monotonic(), 0)
+    seconds, began = seconds_to_wait(timeout), clock()
+    return lambda: None if seconds is None else max(began + seconds - clock(), 0)

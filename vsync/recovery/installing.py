@@ -115,7 +115,9 @@ class StateImport(Import):
     """Replaces a state only while that is the one which the plan has found, with no entry that was not saved."""
 
     def __init__(self, follower: Follower, name: str, plan: Plan) -> None:
-        super().__init__(follower, name, None)
+        source = plan.states[name].source
+        assert source is not None
+        super().__init__(follower, name, source.states[name].kind, None)
         self._plan, before = plan, plan.found.disks.states.get(name)
         self._saved = (before and before.last_entry) or 0  # the file is written later, so it has at least this
         self._checkpoint = b""  # the newest one, before ``install``

@@ -31,6 +31,7 @@ from vsync.runtime.storage.salvage import salvage
 from vsync.runtime.storage.set_aside import FORMER, log_of, set_aside_files
 from vsync.services.states.catalog import Catalog
 from vsync.services.states.extents import Extent
+from vsync.services.states.kinds import UNKNOWN
 from vsync.services.states.service import generation_text
 from vsync.services.states.state import LOG, Checkpoint, State
 from vsync.store.copies import NOT_BINDING, Stamp
@@ -61,6 +62,7 @@ class StateCopy(NamedTuple):
     is_unchecked: bool = False
     is_resumed: bool = False  #: Its generation has begun with a recovery, an import or ``resume()``.
     extent: Extent | None = None  #: An export has none. That of a member does not tell the generation.
+    kind: str = UNKNOWN  #: A member does not tell it, because it stores its copy itself.
 
 
 class Age(NamedTuple):
@@ -290,7 +292,7 @@ def _begins_with(path: str, start: bytes) -> bool:
 def _export(path: str, label: str) -> Source:
     file, contents = importing.stream(path)
     assert file.position is not None
-    copy = StateCopy(file.position.generation, None, None, file.access, file.version, contents)
+    copy = StateCopy(file.position.generation, None, None, file.access, file.version, contents, kind=file.kind)
     return Source(label, EXPORT, file.cluster, int(os.path.getmtime(path)), states={file.name: copy})
 
 
@@ -336,6 +338,7 @@ def _copy_of(state: State, is_confirmed: bool = False) -> StateCopy:
         state.version,
         is_resumed=state.is_resumed,
         extent=extent._replace(confirmed=extent.last) if is_confirmed else extent,
+        kind=state.kind,
     )
 
 

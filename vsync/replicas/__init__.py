@@ -4,6 +4,10 @@
 (``importing``), and reads the checkpoint and the log. Its parts share a ``link`` to the node: ``applier`` applies
 the writes and compares their outcomes, ``own_calls`` has the member's own calls, and ``upload`` sends a checkpoint.
 
-``driver`` runs a member: for ``replica`` in a thread, and for ``aio`` in a task. ``entries`` and the two
-dictionaries are built on those. ``admin`` lists, exports, imports and deletes states.
+``driver`` runs a member: for ``replica`` in a thread, and for ``aio`` in a task. ``admin`` lists, exports,
+imports and deletes states.
+
+A dictionary is a replica whose state is ``entries``, with its ``values``, ``writes``, ``key_index``, ``claims`` and
+``subscriptions``. Its calls are in ``base_dictionary`` and ``watches``, once for ``dictionary`` and
+``async_dictionary``.
 """

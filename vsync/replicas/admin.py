@@ -21,6 +21,7 @@ from vsync.replicas.importing import exported, stream
 from vsync.replicas.link import FIRST_PAUSE_S, LONGEST_PAUSE_S, NOWHERE, Answer, Place
 from vsync.replicas.offers import Reach
 from vsync.replicas.upload import Contents, pieces_of
+from vsync.services.states.kinds import UNKNOWN, kind_of, upload_id
 from vsync.services.states.messages import REPLACING
 from vsync.types.status.replicas import StateRow
 
@@ -92,7 +93,7 @@ def list_states(client: Client, timeout: float) -> tuple[list[StateRow], str]:
     rows: list[StateRow] = []
     while True:
         page = ask(client, "ls", {"after": rows[-1]["name"] if rows else ""}, timeout)
-        rows += page["states"]
+        rows += ({"kind": UNKNOWN} | row for row in page["states"])  # a daemon of 0.7.0 does not tell it
         if not page["more"]:
             return rows, page["doubt"]
 
@@ -132,16 +133,35 @@ def export_state(client: Client, name: str, timeout: float) -> Export:
 
 
 def _export_with(follower: Follower, name: str) -> Export:
+    plan, kind, pieces, queued = fetch_state(follower, name)
+    place = plan["since"][0], plan["since"][1], plan["since"][2] + 1
+    cluster, generation = plan["cluster"], tuple(plan["generation"])
+    access = plan.get("access", ())  # a node of 0.7.0 does not tell it
+    chunks = exported(name, cluster, place, plan["version"], pieces, queued, generation, access, kind)
+    return Export(chunks, cluster, generation, plan["lost"])
+
+
+class Fetched(NamedTuple):
+    """All that a member would load and apply."""
+
+    plan: Answer  #: the last one
+    kind: str
+    pieces: list[bytes]  #: of the checkpoint
+    queued: list[list[bytes]]  #: the batches of writes that follow it
+
+
+def fetch_state(follower: Follower, name: str) -> Fetched:
+    """Read a state from the nodes. Nothing is created or written."""
     blocks: dict[bytes, bytes] = {}
     while True:
         try:
-            return _export(follower, name, blocks)
+            return _fetch(follower, name, blocks)
         except RequestFailed as error:
             if error.code not in ("again", "gone"):
                 raise
 
 
-def _export(follower: Follower, name: str, blocks: dict[bytes, bytes]) -> Export:
+def _fetch(follower: Follower, name: str, blocks: dict[bytes, bytes]) -> Fetched:
     def fetch(key: bytes) -> bytes:
         return blocks.get(key) or blocks.setdefault(key, follower.ask("block", key=key)["data"])
 
@@ -158,11 +178,7 @@ def _export(follower: Follower, name: str, blocks: dict[bytes, bytes]) -> Export
                 queued += [writes] if writer and writes and number > index else []
                 index = max(index, number)
         if not plan["last"]:
-            place = plan["since"][0], plan["since"][1], plan["since"][2] + 1
-            cluster, generation = plan["cluster"], tuple(plan["generation"])
-            access = plan.get("access", ())  # a node of 0.7.0 does not tell it
-            chunks = exported(name, cluster, place, plan["version"], pieces[:split], queued, generation, access)
-            return Export(chunks, cluster, generation, plan["lost"])
+            return Fetched(plan, kind_of(checkpoint["id"]), pieces[:split], queued)
         plan = follower.follow(index=index, **history)
         if not plan["exists"] or "checkpoint" in plan:
             raise RequestFailed("again")
@@ -185,7 +201,7 @@ def import_state(client: Client, path: str, options: ImportOptions, timeout: flo
     except OSError as error:
         raise SnapshotError(f"{path} cannot be read: {error.strerror}") if error.errno else error from None
     name = file.name if options.name is None else options.name
-    upload = Import(Follower(client, name, timeout), name, options.save_replaced)
+    upload = Import(Follower(client, name, timeout), name, file.kind, options.save_replaced)
     answer, note = upload.follow(), ""
     owner, permissions = (None, None) if file.access is None else (file.access[:2], file.access[2])
     if not answer.get("may_set_owner"):
@@ -206,9 +222,11 @@ def import_state(client: Client, path: str, options: ImportOptions, timeout: flo
 class Import:
     """Programs see the previous state, or none, until the last step begins the new generation."""
 
-    def __init__(self, follower: Follower, name: str, save_replaced: Callable[[Export], None] | None) -> None:
+    def __init__(
+        self, follower: Follower, name: str, kind: str, save_replaced: Callable[[Export], None] | None
+    ) -> None:
         self._follower, self._name, self._save_replaced = follower, name, save_replaced
-        self._upload = REPLACING + os.urandom(8)
+        self._upload = upload_id(REPLACING + os.urandom(4), kind)
 
     def follow(self) -> Answer:
         """Return a plan, unless the state is one that must not be replaced."""

@@ -118,6 +118,10 @@ class BaseReplica:
         self._check_caller()
         return await self._driver.call(Calls.checked(data), seconds_to_wait(timeout), version, shrinks)
 
+    async def _decide(self, data: bytes, timeout: float | None, version: int, generation: str = "") -> Any:
+        self._check_caller()
+        return await self._driver.decide(Calls.checked(data), seconds_to_wait(timeout), version, generation)
+
     async def _sync(self, timeout: float | None) -> None:
         self._check_caller()
         result_of(await self._driver.call(None, seconds_to_wait(timeout)))

@@ -1,50 +1,43 @@
-"""The state of a replicated dictionary, with the three functions that a replica needs, and its writes."""
+"""The state of a replicated dictionary, with the three functions that a replica needs.
+
+A checkpoint is a sequence of msgpack pairs: each key with its packed value. If there are claims, a pair of nil and
+their rows comes first.
+
+Only the replica's thread changes the state. Other threads read it without a mutex (``vsync.ipc.reply``), and must
+never see half of a write. So each write changes ``_packed`` in one step that no other thread can interrupt. The
+index needs further steps, during which ``_edits`` is odd, and a reader of the index repeats if that has changed.
+"""
 
 from __future__ import annotations
 
-import enum
-import hashlib
+import time
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, KeysView, Mapping
+from collections.abc import Iterator, KeysView, Mapping
 from io import BytesIO
 from itertools import chain
 from typing import Any
 
 import msgpack
 
-from vsync.errors import MessageTooLarge
 from vsync.ipc.channel import report
-
-
-class _Missing(enum.Enum):
-    """A marker that is used in place of a value when a key is absent from a replicated dictionary."""
-
-    MISSING = "MISSING"
-
-    def __repr__(self) -> str:
-        return "vsync.MISSING"
-
-    __str__ = __repr__
-
-
-MISSING = _Missing.MISSING  #: Used in place of a value when a key is absent from a replicated dictionary.
-
-#: No msgpack value begins with this byte. The writes are stored in the log, so their format is fixed.
-_BULK = 0xC1
-_UPDATE = bytes([_BULK, 0])  #: followed by any number of writes of ``change``, for distinct keys
-CLEAR = bytes([_BULK, 1])  #: the write that removes all keys
-_QUOTED = 100  #: characters of a key in an error
-_PAIR, _NIL = 0x92, 0xC0  # in msgpack
-
-Key = str | bytes | int
-_KEYS = (str, bytes, int)
-OnChange = Callable[[Key, Any, Any], object]  #: takes the key, its old value and its new one
-Source = Mapping[Any, Any] | Iterable[tuple[Key, Any]]  #: the entries for ``update``
-
-#: Making a packer takes longer than packing. Threads may share this one for values that run no Python code in it.
-_pack_plain: Callable[[Any], bytes] = (
-    msgpack.Packer().pack if "_cmsgpack" in repr(msgpack.Packer) else msgpack.packb
+from vsync.replicas import writes
+from vsync.replicas.claims import Claim, Claims
+from vsync.replicas.key_index import KeyIndex
+from vsync.replicas.subscriptions import Subscription, Subscriptions
+from vsync.replicas.values import (
+    Key,
+    OnChange,
+    Packed,
+    Prefix,
+    are_equal,
+    checked_key,
+    digest,
+    pack,
+    unpack,
+    unpack_all,
 )
+
+EDIT_S = 0.0001  #: for which a reader lets the replica's thread continue with the index
 
 
 class FrozenChunks:
@@ -61,89 +54,161 @@ class Entries:
     """Values are kept packed: no program can change one by accident, and a copy of all is cheap."""
 
     def __init__(self, on_change: OnChange | None = None) -> None:
-        self._packed: dict[Key, bytes] = {}
+        self._packed: dict[Key, Packed] = {}  # no value is ``None``
+        self._index = KeyIndex()
+        self._edits = 0
+        self.claims = Claims()
+        self.subscriptions = Subscriptions()
         self.staged: Entries | None = None
         self.is_loaded = False
         self.on_change = on_change
         #: While the dictionary opens, because ``on_change`` may use the variable to which it is yet to be assigned.
         self.is_muted = False
 
+    # -- reading, for any thread
+
+    def packed(self, key: Key) -> Packed:
+        """Return a value as it is stored."""
+        return self._packed.get(checked_key(key))
+
     def get(self, key: Key, default: Any = None) -> Any:
         """Return a value."""
-        packed = self._packed.get(_checked(key))
-        return default if packed is None else _unpack(packed)
+        packed = self._packed.get(checked_key(key))
+        return default if packed is None else unpack(packed)
 
-    def copy(self) -> dict[Key, Any]:
-        """Return all keys and values."""
-        return {key: _unpack(packed) for key, packed in self._packed.copy().items()}
+    def copy(self, prefix: Prefix = None) -> dict[Key, Any]:
+        """Return the keys and their values."""
+        return unpack_all(self._select(prefix))
 
-    def keys(self) -> KeysView[Key]:
-        """Return all keys."""
-        return self._packed.copy().keys()
+    def keys(self, prefix: Prefix = None) -> KeysView[Key]:
+        """Return the keys."""
+        return self._select(prefix).keys()
+
+    def _select(self, prefix: Prefix) -> dict[Key, Packed]:
+        if prefix is None:
+            return self._packed.copy()
+        while True:
+            edits = self._edits
+            keys = self._index.starting_with(prefix)
+            found = dict(zip(keys, map(self._packed.get, keys), strict=True))  # one step, like a write
+            if edits == self._edits and edits % 2 == 0:
+                return found
+            time.sleep(EDIT_S)
 
     def __contains__(self, key: Key) -> bool:
-        return _checked(key) in self._packed
+        return checked_key(key) in self._packed
 
     def __len__(self) -> int:
         return len(self._packed)
 
-    def estimated_size(self) -> int:
-        """Return about how many bytes ``save`` would have. It takes no step in Python for each key."""
-        packed = self._packed
-        return sum(map(len, packed.values())) + len(msgpack.packb(list(packed))) + 3 * len(packed)
+    # -- writes
 
-    def change_if_unchanged(self, key: Key, expected: Any, value: Any) -> bytes | None:
-        """As ``change_if``, for two values that do not fit into one write: it has a digest of this copy's value.
+    def apply(self, write: bytes) -> Any:
+        """Do a write. Return whether the key was there, or for a conditional one whether its values were expected.
 
-        Return ``None`` if that value is not the expected one. The write is a list of one item.
+        A guarded write returns ``None`` if it is refused, and a claim returns the tokens that refuse it.
         """
-        old = self._packed.get(_checked(key))
-        return _pack_plain([(_storable(key), _pack(value), _digest(old))]) if _equal(old, _pack(expected)) else None
-
-    def apply(self, write: bytes) -> bool:
-        """Do a write. Return whether the key was there, or for a conditional one whether its value was expected."""
         if self.staged is not None:
             return self.staged.apply(write)
-        if write[0] == _BULK:
-            self._replace({}) if write == CLEAR else self._update(write)
-            return True
+        if write[0] == writes.BULK:
+            return self._apply_bulk(write)
         row = msgpack.unpackb(write)
         has_digest = len(row) == 1
         key, new, *expected = row[0] if has_digest else row
         old = self._packed.get(key)
         if expected:
-            is_expected = _digest(old) == expected[0] if has_digest else _equal(old, expected[0])
+            is_expected = digest(old) == expected[0] if has_digest else are_equal(old, expected[0])
             if not is_expected:
                 return False
-        if new is None:
-            self._packed.pop(key, None)
+        if new is None or old is None:
+            self._change_key(key, old, new)
         else:
             self._packed[key] = new
-        if self.on_change is not None:
-            self._tell(key, old, new)
+        if self.on_change is not None or self.subscriptions.by_prefix:
+            self._announce({key: old}, {key: new})
         return bool(expected) or old is not None
 
-    def _update(self, write: bytes) -> None:
-        """Other threads read ``_packed`` without a mutex, so it changes in a single step."""
-        if not write.startswith(_UPDATE):
-            raise ValueError("unknown kind of write")
-        new = dict(msgpack.Unpacker(BytesIO(write[len(_UPDATE) :])))
-        old = {key: self._packed.get(key) for key in new} if self.on_change is not None else {}
-        deleted = [key for key, packed in new.items() if packed is None]
-        # The builtins call each other, so no other thread and no signal handler runs between these changes.
-        deque(chain(map(self._packed.update, [new]), map(self._packed.pop, deleted)), maxlen=0)
-        for key, packed in old.items():
-            self._tell(key, packed, new[key])
+    def _apply_bulk(self, write: bytes) -> Any:
+        match write[: writes.HEAD_BYTES]:
+            case writes.UPDATE:
+                self._change(writes.pairs_of(write))
+            case writes.CLEAR:
+                self._replace({}, KeyIndex())
+            case writes.COMMIT:
+                expected, new = writes.fields_of(write)
+                if not all(are_equal(self._packed.get(key), packed) for key, packed in expected):
+                    return False
+                self._change(dict(new))
+            case writes.CLEAR_PREFIX:
+                self._change(dict.fromkeys(self._index.starting_with(writes.fields_of(write))))
+            case writes.CLAIM:
+                block, claims = writes.fields_of(write)
+                return self.claims.claim(block, list(map(Claim._make, claims)))
+            case writes.RELEASE:
+                self.claims.release(writes.fields_of(write))
+            case writes.GUARDED:
+                block, inner = writes.fields_of(write)
+                return self.apply(inner) if self.claims.use(block) else None
+            case _:
+                raise ValueError("unknown kind of write")
+        return True
+
+    def _change_key(self, key: Key, old: Packed, new: Packed) -> None:
+        """Like ``_change``, for one key that comes or goes. That takes a third of the time."""
+        self._edits += 1
+        try:
+            if new is not None:
+                self._packed[key] = new
+                self._index.add(key)
+            elif old is not None:
+                del self._packed[key]
+                self._index.remove(key)
+        finally:
+            self._edits += 1
+
+    def _change(self, new: dict[Key, Packed]) -> None:
+        packed = self._packed
+        old = dict(zip(new, map(packed.get, new), strict=True))
+        deleted = [key for key, value in new.items() if value is None]
+        self._edits += 1
+        try:
+            # The builtins call each other, so no other thread and no signal handler runs between these changes.
+            deque(chain(map(packed.update, [new]), map(packed.pop, deleted)), maxlen=0)
+            for key, before in old.items():
+                if (before is None) != (new[key] is None):
+                    self._index.add(key) if before is None else self._index.remove(key)
+        finally:
+            self._edits += 1
+        self._announce(old, new)
+
+    def _replace(self, packed: dict[Key, Packed], index: KeyIndex) -> None:
+        before = self._packed
+        self._edits += 1
+        self._packed, self._index, self.is_loaded = packed, index, True
+        self._edits += 1
+        if self.on_change is not None or self.subscriptions.by_prefix:
+            keys = [key for key in before | packed if before.get(key) != packed.get(key)]
+            self._announce({key: before.get(key) for key in keys}, {key: packed.get(key) for key in keys})
+
+    # -- checkpoints
+
+    def estimated_size(self) -> int:
+        """Return about how many bytes ``save`` would have. It takes no step in Python for each key."""
+        values = sum(map(len, filter(None, self._packed.values())))
+        return values + len(msgpack.packb((list(self._packed), self.claims.save()))) + 3 * len(self._packed)
 
     def save(self) -> FrozenChunks:
         """Return the state as of now. It is packed while it is stored."""
-        packed = (self if self.staged is None else self.staged)._packed.copy()
-        return FrozenChunks(map(msgpack.Packer().pack, packed.items()))
+        newest = self if self.staged is None else self.staged
+        claims = [(None, newest.claims.save())] if newest.claims else []
+        return FrozenChunks(map(msgpack.Packer().pack, chain(claims, newest._packed.copy().items())))
 
     def load(self, state: bytes) -> None:
         """Replace the state, and tell of each difference."""
         packed = {row[0]: row[1] for row in msgpack.Unpacker(BytesIO(state))}
-        (self if self.staged is None else self.staged)._replace(packed)
+        newest = self if self.staged is None else self.staged
+        newest.claims = Claims(packed.pop(None, ()))
+        newest._replace(packed, KeyIndex(packed))
 
     def stage(self) -> None:
         """Hide the next checkpoint and its log until ``publish``, so that the program never sees their history."""
@@ -152,13 +217,16 @@ class Entries:
     def publish(self) -> None:
         """Show what has been staged, if anything."""
         if self.staged is not None:
-            self._replace(self.staged._packed)
+            self.claims = self.staged.claims
+            self._replace(self.staged._packed, self.staged._index)
             self.staged = None
 
-    def _replace(self, packed: dict[Key, bytes]) -> None:
-        old, self._packed, self.is_loaded = self._packed, packed, True
-        for key in old | self._packed if self.on_change is not None else ():
-            self._tell(key, old.get(key), self._packed.get(key))
+    # -- telling the program
+
+    def subscribe(self, subscription: Subscription) -> None:
+        """Begin a watch, unless it has begun."""
+        if not subscription.has_begun:
+            self.subscriptions.begin(subscription, self._select(subscription.prefix))
 
     def unmute(self) -> None:
         """Tell of all entries that have arrived while it was muted."""
@@ -169,113 +237,18 @@ class Entries:
     def tell_since(self, earlier: Mapping[Key, Any]) -> None:
         """Tell of each key whose value differs from its ``earlier`` one."""
         for key, value in earlier.items():
-            self._tell(key, _pack(value), self._packed.get(key))
+            self._tell(key, pack(value), self._packed.get(key))
 
-    def _tell(self, key: Key, old: bytes | None, new: bytes | None) -> None:
+    def _announce(self, old: Mapping[Key, Packed], new: Mapping[Key, Packed]) -> None:
+        if self.subscriptions.by_prefix:
+            self.subscriptions.publish(old, new)
+        for key, before in old.items() if self.on_change is not None else ():
+            self._tell(key, before, new[key])
+
+    def _tell(self, key: Key, old: Packed, new: Packed) -> None:
         try:
             on_change = self.on_change  # another thread may remove it
             if old != new and on_change is not None and not self.is_muted:
-                on_change(key, _unpack(old), _unpack(new))
+                on_change(key, unpack(old), unpack(new))
         except Exception as error:  # noqa: BLE001 - it is not the writer's error, and must not make this copy differ
             report(error)
-
-
-def change(key: Key, value: Any) -> bytes:
-    """Return the write that sets a key, or deletes it if ``value`` is ``MISSING``. Raises ``TypeError``."""
-    return _pack_plain((_storable(key), _pack(value)))
-
-
-def change_if(key: Key, expected: Any, value: Any) -> bytes:
-    """As ``change``, if the key has a value that equals ``expected``."""
-    return _pack_plain((_storable(key), _pack(value), _pack(expected)))
-
-
-def changes(entries: Mapping[Key, Any], limit: int) -> bytes | None:
-    """Return the one write that does ``change`` for all entries, in their order, or ``None`` without entries.
-
-    Raises ``TypeError``, and ``MessageTooLarge`` if it would have more than ``limit`` bytes.
-    """
-    writes = [_UPDATE] if len(entries) > 1 else []
-    size = sum(map(len, writes))
-    for key, value in entries.items():
-        writes.append(change(key, value))
-        if (size := size + len(writes[-1])) > limit:  # before the rest is encoded
-            raise MessageTooLarge(
-                f"this update has more than {limit} bytes, which is all that can be written atomically; "
-                "split it into several calls if other members may see it half done"
-            )
-    return b"".join(writes) or None
-
-
-def update_arguments(source: Any, keywords: dict[str, Any], timeout: object) -> dict[Key, Any]:
-    """Return the entries of a call to ``update``. ``source`` is ``None`` if the call has none.
-
-    ``update(retries=3, timeout=30)`` looks like two entries, so it must not silently set only one.
-    """
-    if timeout is not None and (keywords or source is None):
-        raise TypeError("timeout= could be a key or a time limit here; pass the entries as a mapping")
-    return dict(() if source is None else source, **keywords)
-
-
-def only_removes(write: bytes) -> bool:
-    """True if a write sets no key. A dictionary above its limit still needs these."""
-    if write[0] == _BULK:
-        return write == CLEAR or all(new is None for _, new in msgpack.Unpacker(BytesIO(write[len(_UPDATE) :])))
-    if write[0] == _PAIR and write[-1] != _NIL:  # the usual write is not unpacked
-        return False
-    row = msgpack.unpackb(write)
-    return (row[0] if len(row) == 1 else row)[1] is None
-
-
-def _equal(one: bytes | None, other: bytes | None) -> bool:
-    return bool(one == other or _unpack(one) == _unpack(other))
-
-
-def _digest(packed: bytes | None) -> bytes:
-    return hashlib.sha256(packed or b"").digest()
-
-
-def _checked(key: Key) -> Key:
-    if not isinstance(key, _KEYS):
-        raise TypeError(f"a key must be text, bytes or an integer, not {type(key).__name__}")
-    return key
-
-
-def _storable(key: Key) -> Key:
-    if isinstance(key, int) and not -(1 << 63) <= key < 1 << 64:
-        raise TypeError(f"an integer key must fit into 64 bits, and this one has {key.bit_length()}; use text")
-    return _checked(key)
-
-
-def absent(key: Key) -> KeyError:
-    """Return the error for a key that does not exist."""
-    return _LongKeyError(key) if isinstance(key, str | bytes) and len(key) > _QUOTED else KeyError(key)
-
-
-class _LongKeyError(KeyError):
-    """Has the whole key, but quotes only its start."""
-
-    def __str__(self) -> str:
-        return f"{self.args[0][:_QUOTED]!r}..."
-
-    def __repr__(self) -> str:
-        return f"KeyError({self})"
-
-
-def _pack(value: Any) -> bytes | None:
-    if value is MISSING:
-        return None
-    if type(value) is bytes:
-        return _pack_plain(value)
-    try:
-        packed: bytes = msgpack.packb(value)
-        if isinstance(value, dict | list | tuple):
-            _unpack(packed)  # a tuple as the key of a dict would come back as a list
-    except (TypeError, ValueError, OverflowError) as error:
-        kinds = "None, booleans, 64-bit numbers, text, bytes, and lists and dicts of these"
-        raise TypeError(f"this value cannot be stored ({error}); use {kinds}") from None
-    return packed
-
-
-def _unpack(packed: bytes | None) -> Any:
-    return MISSING if packed is None else msgpack.unpackb(packed, strict_map_key=False)

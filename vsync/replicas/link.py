@@ -16,6 +16,7 @@ from vsync.errors import NotConnected, NotMember, RequestFailed
 from vsync.helpers.shapes import COUNT, either, unpacked
 from vsync.helpers.text import one_line
 from vsync.replicas.entries import Entries
+from vsync.services.states.kinds import DICTIONARY, REPLICA
 from vsync.types.views import LAZY_DATA, MEMBER_DATA, is_member_data
 
 FIRST_PAUSE_S, LONGEST_PAUSE_S = 0.004, 0.25  #: before a request is repeated
@@ -41,6 +42,11 @@ class Machine(NamedTuple):
     def entries(self) -> Entries | None:
         """The state, if it is the library's own dictionary."""
         return owner if isinstance(owner := getattr(self.apply, "__self__", None), Entries) else None
+
+    @property
+    def kind(self) -> str:
+        """See ``vsync.services.states.kinds``."""
+        return REPLICA if self.entries is None else DICTIONARY
 
 
 class Peer(NamedTuple):

@@ -13,19 +13,22 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from functools import partial
+from operator import attrgetter
 from typing import Any
 
 from vsync.errors import NotConnected, OutdatedMember, RequestFailed, ResultLost
 from vsync.replicas.applier import Applier, Failed
 from vsync.replicas.compaction import Compaction
-from vsync.replicas.entries import only_removes
 from vsync.replicas.link import CONTENDED, Answer, Asker, Link, describe
+from vsync.replicas.writes import only_removes
 
 BATCH_BYTES = 256 << 10
 BATCH_CALLS = 2000
 
 _UNKNOWN_FATE = "this member was cut off during a write to {!r}; read the state to see whether it was applied"
 _RESULT_LOST = "the write was applied while this member was behind, and apply may have raised; check the state"
+
+_IS_OPTIONAL = attrgetter("is_optional")
 
 Error = Callable[[], Exception]  #: Each call gets an exception of its own.
 
@@ -40,6 +43,11 @@ class Call:
     version: int
     has_timeout: bool
     shrinks: bool = False  #: The program has declared that this write only removes something.
+    generation: str = ""  #: If the state has another one, the write is not sent, and its result is ``None``.
+    is_optional: bool = False  #: The library has made this write, so the program is not told of its failure.
+    #: The write has been chosen for a batch, and not refused. The member sets this before it reads ``is_over``, so
+    #: a caller that has given up, and then finds it false, knows that nothing will be written.
+    may_count: bool = False
     is_over: bool = False  #: It is answered, or nobody waits for it.
     index: int | None = None  #: the entry that has this write, or that this read must see
     after: list[Call] | None = None  #: A read waits for the writes that were submitted before it.
@@ -97,11 +105,12 @@ class Outbox:
         self._applied: deque[tuple[int, list[Call], list[Any]]] = deque()  # they wait for a verdict
         self._serial = self._added = self._confirmed = 0
         self._is_save_wanted = False
+        self._generation = ""  # of the program's copy
 
     def add(self, call: Call, is_submitted: bool = False) -> None:
         """Take a call. ``is_submitted``: its caller does not wait, and may read next."""
         if call.is_write:
-            self._added += 1
+            self._added += not call.is_optional
             call.queues = (self._writes, self._submitted) if is_submitted else (self._writes,)
         else:
             call.after, call.queues = list(self._submitted.copy()), (self._reads,)
@@ -185,9 +194,13 @@ class Outbox:
                 call.give_up()
             if call.is_over or call.index is not None or (call.version and self._fails_by_version(call)):
                 continue
+            if call.generation and call.generation != self._generation:
+                call.finish(None, None)
+                continue
             size += len(call.data)
             if taken and (size > BATCH_BYTES or len(taken) >= BATCH_CALLS):
                 break
+            call.may_count = True
             taken.append(call)
         return taken
 
@@ -195,7 +208,8 @@ class Outbox:
         """An older member that is going to be refused does not hold up writes that the state already requires."""
         older = [peer.process for peer in self._link.peers.values() if peer.version < call.version]
         if older and call.version > self.applier.version:
-            why = f"the write needs version {call.version}, which is not running at {describe(older)}"
+            needed = "the library of 0.8.0" if self._is_dictionary else f"version {call.version}"
+            why = f"the write needs {needed}, which is not running at {describe(older)}"
             text = f"nothing was written to {self._link.group.name!r}: {why}. Finish the deploy first"
             self.fail([call], partial(OutdatedMember, text))
         return call.is_over
@@ -223,6 +237,8 @@ class Outbox:
         spares_removals = error.code in ("quota", "no_space")
         refused = [call for call in batch.calls if not (spares_removals and self._shrinks(call))] or batch.calls
         self._batch = None
+        for call in batch.calls:
+            call.may_count = False
         self.fail(refused, partial(RequestFailed, error.code, f"nothing was written: {error.message}"))
 
     def _on_own(self, index: int, serial: int, results: list[Any]) -> None:
@@ -230,7 +246,7 @@ class Outbox:
             calls, self._batch = batch.forms[len(results)], None
             _set_index(calls, {"index": index})
             self._applied.append((index, calls, results))
-            self._confirmed += len(calls)
+            self._confirmed += _count_required(calls)
 
     # -- checkpoints
 
@@ -267,13 +283,17 @@ class Outbox:
 
     def on_load(self, plan: Answer, base: int) -> None:
         """The program has loaded a checkpoint, which may contain batches whose results it has not had."""
+        self._generation = plan["generation_text"]
         batch, written, unknown = self._batch, plan["written"], self._take_applied()
         if batch is not None and batch.forms:
             is_in_it = written is not None and written[0] >= batch.serial and written[1] <= base
             if (is_in_it and batch.is_withdrawn) or (written is None and plan["forgotten"] > batch.seen):
                 self.fail_sent(partial(NotConnected, _UNKNOWN_FATE.format(self._link.group.name)))
             elif is_in_it:
-                self._batch, self._confirmed = None, self._confirmed + min(batch.forms)
+                self._batch, self._confirmed = (
+                    None,
+                    self._confirmed + _count_required(batch.forms[min(batch.forms)]),
+                )
                 unknown += batch.calls
         for call in unknown:
             call.finish(None, ResultLost(_RESULT_LOST))
@@ -289,12 +309,16 @@ class Outbox:
         for call in calls:
             if not call.is_over:
                 failure = error()
-                self.failure = failure if call.is_write else self.failure
+                self.failure = failure if call.is_write and not call.is_optional else self.failure
                 call.finish(None, failure)
 
     def _take_applied(self) -> list[Call]:
         applied, self._applied = self._applied, deque()
         return [call for _, calls, _ in applied for call in calls]
+
+
+def _count_required(calls: list[Call]) -> int:
+    return len(calls) - sum(map(_IS_OPTIONAL, calls))
 
 
 def _set_index(calls: list[Call], answer: Answer) -> None:

@@ -203,7 +203,8 @@ class Replica(BaseReplica):
                 A call also raises this instead of delaying the exit of uvicorn while the node has no quorum.
             StateLost: Confirmed writes may be missing. See :meth:`~vsync.Replica.resume`.
             RequestFailed: The state belongs to another user (code ``denied``), most nodes have no state directory
-                (``no_state_dir``), or a new state does not fit (``quota``, ``no_space``).
+                (``no_state_dir``), a new state does not fit (``quota``, ``no_space``), or a dictionary and a
+                replica have the same name (``wrong_kind``).
             Diverged: This copy differs from the others, and the replica has stopped.
             NotMember: The replica is closed, or the state has been deleted.
             RuntimeError: The call was made from a callback in the replica's own thread.

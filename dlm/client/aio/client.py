@@ -41,7 +41,7 @@ from vsync.ipc.channel import Channel
 from vsync.ipc.socket_channel import url_of
 
 if TYPE_CHECKING:
-    from vsync.replicas.async_dictionary import AsyncReplicatedDict
+    from dlm.client.aio.dictionary import AsyncReplicatedDict
 
 
 class HasAsyncChannel(Protocol):

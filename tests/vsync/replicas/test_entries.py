@@ -3,7 +3,9 @@
 import sys
 import tracemalloc
 
-from vsync.replicas.entries import MISSING, Entries, changes
+from vsync.replicas.entries import Entries
+from vsync.replicas.values import MISSING
+from vsync.replicas.writes import changes
 
 LIMIT = 1 << 20
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 import os
 import time
+import zlib
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine
 from typing import Any
@@ -34,6 +35,10 @@ class Runtime(ABC):
     @abstractmethod
     def new_name(self) -> bytes:
         """Return a name that no other member has had."""
+
+    def random(self) -> float:
+        """Return a number from 0 to 1. The module ``random`` would disturb a program that has seeded it."""
+        return zlib.crc32(self.new_name()) / (1 << 32)
 
     @abstractmethod
     def log(self, level: int, text: str) -> None:

@@ -7,19 +7,20 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from functools import partial
+from typing import Any
 
 from vsync.client.connection import Connection
 from vsync.client.membership import Membership
 from vsync.client.session_groups import FINISH_S
-from vsync.errors import NotConnected
-from vsync.flows.deadline import TRY_PATIENCE_S
+from vsync.errors import NotConnected, ResultLost, ResultOverdue, VsyncError
+from vsync.flows.deadline import GRACE_S, TRY_PATIENCE_S
 from vsync.flows.server_exit import has_server, wait_unless_exiting
 from vsync.helpers.forked import close_in_child
 from vsync.ipc.reply import Reply, Signal
 from vsync.replicas.driver.environment import Runtime
 from vsync.replicas.driver.steps import Calls, Options, failure_text
 from vsync.replicas.driver.succession import WAIT_S
-from vsync.replicas.own_calls import are_over
+from vsync.replicas.own_calls import Call, are_over
 from vsync.replicas.replay import forget_inherited_replay
 
 
@@ -27,7 +28,7 @@ class Driver:
     """Drives the member of a joined ``group``. Start ``run`` once; any other thread or task may call the rest."""
 
     def __init__(self, runtime: Runtime, group: Membership, connection: Connection, options: Options) -> None:
-        self._runtime = runtime
+        self.runtime = runtime
         self.calls = Calls(runtime, group, connection, options)
         self.ended = Reply()  #: settled when ``run`` has returned; its result is the exception that stopped it
         self._is_closing = self._was_cancelled = False
@@ -37,7 +38,7 @@ class Driver:
 
     async def run(self) -> None:
         """Pass the events to the member until it stops. Only this flow calls the program's functions."""
-        calls, runtime = self.calls, self._runtime
+        calls, runtime = self.calls, self.runtime
         forget_inherited_replay()
         try:
             while not calls.succession.may_step():
@@ -81,7 +82,7 @@ class Driver:
         """
         self._was_cancelled = True
         if not self._is_closing:
-            self._runtime.start(self._finish_and_leave())
+            self.runtime.start(self._finish_and_leave())
 
     def _on_fork(self) -> None:
         self.calls.on_fork()
@@ -96,17 +97,39 @@ class Driver:
 
         The answer is returned even if it is an error, because a coroutine cannot raise ``StopIteration``.
         """
-        calls, reply = self.calls, Reply()
-        busy_s = calls.busy_s()
-        call = calls.start(data, reply.settle, version, timeout is not None, shrinks=shrinks)
+        busy_s, reply = self.calls.busy_s(), Reply()
+        call = self.calls.start(data, reply.settle, version, timeout is not None, shrinks=shrinks)
+        await self._await_answer(call, reply, timeout, busy_s)
+        return reply
+
+    async def decide(self, data: bytes, timeout: float | None, version: int, generation: str = "") -> Any:
+        """Write, and return the result. Raise ``ResultLost`` for an unknown outcome, and only for that.
+
+        With ``generation``, the result is ``None`` if the state has another one.
+        """
+        busy_s, reply = self.calls.busy_s(), Reply()
+        call = self.calls.start(data, reply.settle, version, timeout is not None, generation=generation)
         try:
-            if not await self.wait_for_cluster(reply.done, timeout, reply, call.give_up):
-                raise calls.timed_out(timeout or 0, busy_s, is_write=data is not None)
+            await self._await_answer(call, reply, timeout, busy_s)
+            if reply.error is not None:
+                raise reply.error
+        except (VsyncError, TimeoutError) as error:
+            if not call.may_count:
+                raise
+            kind = ResultOverdue if isinstance(error, TimeoutError) else ResultLost
+            why = "this member has fallen far behind" if isinstance(error, ResultLost) else error
+            raise kind(f"the outcome of a write to {self.calls.group.name!r} is unknown: {why}") from error
+        return reply.result
+
+    async def _await_answer(self, call: Call, reply: Reply, timeout: float | None, busy_s: float) -> None:
+        try:
+            is_answered = await self.wait_for_cluster(reply.done, timeout, reply, call.give_up)
         finally:
             if not reply.settled:
                 call.give_up()
-                calls.inbox._wake()  # ``close`` may be waiting for it
-        return reply
+                self.calls.inbox._wake()  # ``close`` may be waiting for it
+        if not is_answered:
+            raise self.calls.timed_out(timeout or 0, busy_s, call.may_count)
 
     def wait_for_cluster(
         self, ready: Callable[[], object], timeout: float | None, signal: Signal,
@@ -114,9 +137,9 @@ class Driver:
     ) -> Awaitable[bool]:  # fmt: skip
         """Wait for a caller. Raises ``NotConnected`` if uvicorn is to exit while the cluster is unavailable."""
         if not has_server():
-            return self._runtime.wait(ready, timeout, signal, on_cancel=on_cancel)
+            return self.runtime.wait(ready, timeout, signal, on_cancel=on_cancel)
         return wait_unless_exiting(
-            lambda seconds: self._runtime.wait(ready, seconds, signal, on_cancel=on_cancel),
+            lambda seconds: self.runtime.wait(ready, seconds, signal, on_cancel=on_cancel),
             timeout,
             self.calls.connection.not_connected,
             self._is_stuck(),
@@ -124,7 +147,7 @@ class Driver:
 
     def _is_stuck(self) -> Callable[[], bool]:
         """A paused daemon leaves the copy current, so a long time without any progress counts as well."""
-        member, now = self.calls.member, self._runtime.now
+        member, now = self.calls.member, self.runtime.now
         progress, since = member.progress, now()
 
         def is_stuck() -> bool:
@@ -167,9 +190,9 @@ class Driver:
         """Wait for the submitted writes while the member makes progress, until ``deadline``. Log what remains."""
         calls, member, before = self.calls, self.calls.member, None
         are_finished = partial(are_over, member.outbox.submitted())
-        while before != member.progress and (rest := deadline - self._runtime.now()) > 0:
+        while before != member.progress and (rest := deadline - self.runtime.now()) > 0:
             before = member.progress
-            if await self._runtime.wait(are_finished, min(rest, FINISH_S), calls.stepped):
+            if await self.runtime.wait(are_finished, min(rest, FINISH_S), calls.stepped):
                 return
         if not are_finished():
             calls.report_unconfirmed(f"the program exits, and {member.waits_for()}")
@@ -179,9 +202,9 @@ class Driver:
         try:
             error = await self._finish(timeout)
         finally:
-            left, deadline = self.leave(), self._runtime.now() + FINISH_S
-            if await self._runtime.wait(self.ended.done, FINISH_S, self.ended):
-                await self._runtime.wait(left.done, max(deadline - self._runtime.now(), 0), left)
+            left, deadline = self.leave(), self.runtime.now() + FINISH_S
+            if await self.runtime.wait(self.ended.done, FINISH_S, self.ended):
+                await self.runtime.wait(left.done, max(deadline - self.runtime.now(), 0), left)
         if error is not None:
             raise error
 
@@ -218,10 +241,12 @@ class Driver:
         if calls.error is not None:
             return None
         member.closing, earlier, busy_s = True, member.outbox.failure, calls.busy_s()
-        writes = [call for call in member.outbox.calls() if call.is_write]
+        writes = [call for call in member.outbox.calls() if call.is_write and not call.is_optional]
         for_writes = None if timeout is None else max(timeout, FINISH_S)  # a short one is no reason to drop them
         if not await self._while_progressing(partial(are_over, writes), for_writes):
-            return calls.timed_out(for_writes or 0, busy_s, is_write=True)
+            return calls.timed_out(for_writes or 0, busy_s, may_count=True)
+        optional = [call for call in member.outbox.calls() if call.is_optional]
+        await self.runtime.wait(lambda: are_over(optional) or not calls.current, GRACE_S, calls.stepped)
         if member.outbox.compaction.is_pending:
             calls.inbox._wake()  # it may be pausing
         await self._while_progressing(lambda: not member.is_uploading, timeout)
@@ -232,7 +257,7 @@ class Driver:
         member = self.calls.member
         while True:
             before = member.progress
-            if await self._runtime.wait(ready, timeout, self.calls.stepped):
+            if await self.runtime.wait(ready, timeout, self.calls.stepped):
                 return True
             if member.progress == before or timeout == 0:
                 return False

@@ -82,6 +82,7 @@ class Calls:
         self.cause: BaseException | None = None  #: what has ended it
         self.diverged = ""  #: the message of ``Diverged``, if that has ended it
         self.stepped = Signal()
+        self.interrupted = Signal()  #: like ``stepped``, but only while the member is not current
         self.before_step: Callable[[], object] | None = None  #: called once, where the program's functions run
         self._log = ReplicaLog(group.name, self.member, runtime.log)
         self._rejoin: Rejoin | None = None
@@ -129,13 +130,17 @@ class Calls:
         has_timeout: bool = False,
         is_submitted: bool = False,
         shrinks: bool = False,
+        generation: str = "",
+        is_optional: bool = False,
     ) -> Call:
         """Begin a write, or without ``data`` a look at the state. ``is_submitted``: its caller does not wait."""
         if version != 0:
             check_version(version, self._options.version)
         succession = self.succession
         answer = partial(self._answer, done, succession.raised_not_connected)
-        call = Call(data is not None, data or b"", answer, version, has_timeout, bool(shrinks))
+        call = Call(
+            data is not None, data or b"", answer, version, has_timeout, bool(shrinks), generation, is_optional
+        )
         if succession.superseded and self.error is None:
             done(None, self._superseded_error())
             return call
@@ -184,7 +189,7 @@ class Calls:
         finished, since = self._busy
         return finished if since is None else finished + self._now() - since
 
-    def timed_out(self, seconds: float, busy_before: float, is_write: bool) -> Exception:
+    def timed_out(self, seconds: float, busy_before: float, may_count: bool) -> Exception:
         """Return the error of a call that has had no answer in time. ``busy_before``: ``busy_s`` at its start."""
         if (rejoin := self._rejoin) is not None:
             self.succession.raised_not_connected = True
@@ -193,7 +198,7 @@ class Calls:
             why = "this program's apply, on_change, save or load is slow"
         else:
             why = self.member.waits_for()
-        fate = ". A write may still be applied" if is_write else ""
+        fate = ". A write may still be applied" if may_count else ""
         return TimeoutError(f"{self.group.name!r} has not answered within {round(seconds, 2):g} s: {why}{fate}")
 
     @staticmethod
@@ -238,6 +243,8 @@ class Calls:
         self._log.update(now)
         if self.stepped.listeners:
             self.stepped.notify()
+        if not self.member.current:
+            self.interrupted.notify()
 
     def patience(self) -> float | None:
         """Return the seconds until ``step`` is due without an event."""
@@ -354,6 +361,7 @@ class Calls:
         self.succession.end()
         self.member.outbox.fail(self.member.outbox.calls(), self.error)
         self.stepped.notify()
+        self.interrupted.notify()
         if self._rejoin is not None:
             self._rejoin.close()
         self._users = None

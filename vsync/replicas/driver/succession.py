@@ -15,8 +15,8 @@ from types import FunctionType
 from typing import Any
 
 from vsync.errors import NotConnected
-from vsync.replicas.entries import MISSING, Key
 from vsync.replicas.link import Machine
+from vsync.replicas.values import MISSING, Key
 
 WAIT_S = 0.01  #: between calls of ``may_step``; the predecessor may run in any thread or event loop
 

@@ -23,6 +23,7 @@ import msgpack
 from vsync.helpers.shapes import COUNT, PAIR, fits, unpacked
 from vsync.services.groups.access import Access
 from vsync.services.states.extents import Extent
+from vsync.services.states.kinds import UNKNOWN, kind_of
 from vsync.services.states.messages import ACCESS, NOWHERE, PLACE, Place
 from vsync.store.blocks import size_of
 
@@ -71,6 +72,11 @@ class State:
     def exists(self) -> bool:
         """True from its first checkpoint on."""
         return bool(self.checkpoints)
+
+    @property
+    def kind(self) -> str:
+        """See ``vsync.services.states.kinds``."""
+        return kind_of(self.checkpoints[-1].upload) if self.checkpoints else UNKNOWN
 
     @property
     def size(self) -> int:

@@ -37,6 +37,7 @@ class StateRow(TypedDict):
 
     name: str
     exists: bool  #: False while its first checkpoint is uploaded, or if it is only in snapshot files.
+    kind: str  #: ``dictionary``, ``replica``, or empty for a state of 0.7.0.
     lost: str  #: A key of ``LOSSES``, or empty.
     owner: int | None
     group: int | None

@@ -13,8 +13,9 @@ from typing import NamedTuple
 import msgpack
 
 from tests.lab.ring.states.plan import DICTIONARY
-from vsync.replicas.entries import Entries, change
+from vsync.replicas.entries import Entries
 from vsync.replicas.link import Machine
+from vsync.replicas.writes import change
 from vsync.services.states.catalog import Catalog
 from vsync.services.states.service import generation_text
 from vsync.services.states.state import LOG
@@ -71,7 +72,7 @@ class DictionaryCopy(Entries):
     def apply(self, write: bytes) -> bool:
         self.numbers.append(msgpack.unpackb(write)[0])
         self._on_applied()
-        return super().apply(write)
+        return bool(super().apply(write))
 
     def load(self, state: bytes) -> None:
         super().load(state)

@@ -15,8 +15,10 @@ from tests.lab.ring.states.ledger import Ledger
 from tests.lab.ring.states.plan import DICTIONARY
 from tests.lab.ring.states.program import Call, Program
 from vsync.replicas import upload
-from vsync.replicas.entries import CLEAR, MISSING, Entries, change
+from vsync.replicas.entries import Entries
 from vsync.replicas.link import Machine
+from vsync.replicas.values import MISSING
+from vsync.replicas.writes import CLEAR, change
 from vsync.services.states import log, quotas
 from vsync.store import blocks
 from vsync.testing.evs_views import Violation

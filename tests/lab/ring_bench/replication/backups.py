@@ -16,6 +16,7 @@ from tests.lab.ring_bench.worker_processes import Workers
 from vsync.errors import VsyncError
 from vsync.replicas.admin import Follower, Import
 from vsync.replicas.upload import Contents
+from vsync.services.states.kinds import UNKNOWN
 from vsync.testing.local_cluster import LocalCluster
 
 STATE_BYTES = 100_000_000  #: just below the default limit
@@ -38,7 +39,7 @@ def measure(cluster: LocalCluster, size: int) -> Figures:
     sizes = {f"bench/{start}": min(STATE_BYTES, size - start) for start in range(0, size, STATE_BYTES)}
     with vsync.connect(cluster.nodes[0].url) as client:
         for name, length in sizes.items():
-            upload = Import(Follower(client, name, WAIT_S), name, None)
+            upload = Import(Follower(client, name, WAIT_S), name, UNKNOWN, None)
             upload.run(
                 Contents(_chunks(name, length)), {"since": upload.follow()["since"], "version": 0}, None, None
             )

@@ -20,8 +20,9 @@ from vsync.ipc.reply import Signal
 from vsync.replicas.driver.environment import Event, Runtime
 from vsync.replicas.driver.flows import Driver
 from vsync.replicas.driver.steps import Options
-from vsync.replicas.entries import Entries, change
+from vsync.replicas.entries import Entries
 from vsync.replicas.link import Machine
+from vsync.replicas.writes import change
 from vsync.testing.evs_views import Violation
 
 
