@@ -26,6 +26,7 @@ _ELSEWHERE = {
     "check": "vsync.cli.check:check",
     "clients": "vsync.cli.clients:clients",
     "config": "vsync.cli.config:config",
+    "dict": "vsync.cli.dictionary:dictionary",
     "drain": "vsync.cli.drain:drain",
     "init": "vsync.cli.host.setup:init",
     "install": "vsync.cli.install:install",
@@ -90,6 +91,7 @@ _SECTIONS = {
         "version": "Show the version of this program.",
     },
     "Data and recovery": {
+        "dict": "Read, change and watch the entries of a replicated dictionary.",
         "backup": "Save all stored data, client keys and settings.",
         "recover": "End a loss of stored data, or bring data back from a backup.",
         "restore": "Recreate a cluster from a backup after all disks have been lost.",

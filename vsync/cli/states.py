@@ -26,8 +26,8 @@ WAIT_S = 10.0  #: for each request
 
 
 @contextlib.contextmanager
-def _connected(url: str | None) -> Iterator[Client]:
-    """A timeout names its obstacle, which is rarely the daemon."""
+def connected(url: str | None) -> Iterator[Client]:
+    """Yield a client. A timeout in the block names its obstacle, which is rarely the daemon."""
     with connect(url, "vsync") as client:
         try:
             yield client
@@ -50,7 +50,7 @@ def ls(url: str | None, as_json: bool) -> int:
     """
     from vsync.replicas.admin import list_states
 
-    with _connected(url) as client:
+    with connected(url) as client:
         rows, doubt = list_states(client, WAIT_S)
     if as_json:
         print_json({"states": rows, "doubt": doubt})
@@ -101,7 +101,7 @@ def export(name: str, file: str, url: str | None, as_json: bool) -> int:
         earlier = read(str(target), with_state=False) if has_content else None
     if has_content and (earlier is None or earlier.name != name):
         raise click.ClickException(f"{file} exists, and is no snapshot of {name!r}; choose a different file")
-    with _connected(url) as client:
+    with connected(url) as client:
         chunks, cluster, generation, lost = export_state(client, name, WAIT_S)
     if lost and earlier:
         raise click.ClickException(f"{file} may have writes that the cluster has lost; choose a different file")
@@ -168,7 +168,7 @@ def import_(
         saved.append(path)
         say(f"Saved the previous state in {path}.", err=True)
 
-    with _connected(url) as client:
+    with connected(url) as client:
         options = ImportOptions(name, owner, mode, save_replaced if replace else None)
         name, note = import_state(client, file, options, WAIT_S)
     if as_json:
@@ -197,7 +197,7 @@ def set_(name: str, owner: tuple[int, int] | None, mode: int | None, url: str | 
 
     if owner is None and mode is None:
         raise click.UsageError("specify --owner or --mode")
-    with _connected(url) as client:
+    with connected(url) as client:
         ask(client, "set_access", {"group": name, "owner": owner, "permissions": mode}, WAIT_S)
     print_json({"name": name}) if as_json else say(f"Changed {name!r}.")
     return 0
@@ -215,7 +215,7 @@ def delete(name: str, url: str | None, as_json: bool) -> int:
     """
     from vsync.replicas.admin import delete_state
 
-    with _connected(url) as client:
+    with connected(url) as client:
         existed = delete_state(client, name, timeout=WAIT_S)
     if as_json:
         print_json({"existed": existed})
@@ -235,7 +235,7 @@ def discard(name: str, url: str | None, as_json: bool) -> int:
     """
     from vsync.replicas.admin import ask
 
-    with _connected(url) as client:
+    with connected(url) as client:
         ask(client, "discard", {"group": name}, WAIT_S)
     print_json({"name": name}) if as_json else say(f"Discarded the newest checkpoint of {name!r}.")
     return 0

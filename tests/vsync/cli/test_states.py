@@ -201,8 +201,8 @@ def test_neither_an_export_nor_a_backup_takes_a_dash_for_a_file(node, command):
 
 def test_the_listing(node, command):
     head, row = map(str.split, command("ls").out.splitlines())
-    assert head == ["NAME", "OWNER", "MODE", "SIZE", "LOG", "VERSION", "STATE"]
-    assert (row[0], row[2], *row[-2:]) == ("log", "0660", "2", "ok")
+    assert head == ["NAME", "KIND", "OWNER", "MODE", "SIZE", "LOG", "VERSION", "STATE"]
+    assert (*row[:2], row[3], *row[-2:]) == ("log", "replica", "0660", "2", "ok")
     command("delete", "log")
     assert command("ls").out == "No replicated states.\n"
 
