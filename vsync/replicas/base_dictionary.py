@@ -133,7 +133,7 @@ class DictFlows:
             new = function(unpack(old or initial))
             write, began = writes.change_if_still(key, old, new), runtime.now()
             if rest() == 0:
-                raise self._gave_up(timeout, "its function is slow")
+                raise self._gave_up(timeout, "reading the key and calling the function took that long")
             if await self._decide(write, rest()):
                 return new
             took, round_trips = min(runtime.now() - began, LONGEST_PAUSE_S), min(2 * round_trips, MOST_ROUND_TRIPS)

@@ -119,7 +119,8 @@ class DictCalls(DictFlows):
 
             import dlm
 
-            with dlm.Client().dictionary("shop") as shop:
+            locks = dlm.Client()
+            with locks.dictionary("shop") as shop:
                 shop["task/7"] = 5
                 if shop.commit({"task/7": dlm.MISSING, "done/7": 5}, expect={"task/7": 5}):
                     print("this program has finished the task")
@@ -172,9 +173,10 @@ class DictCalls(DictFlows):
 
             import dlm
 
-            with dlm.Client().dictionary("settings") as settings:
-                settings["db/host"] = "db7"
-                for changes in settings.watch(prefix="db/"):
+            locks = dlm.Client()
+            with locks.dictionary("config") as config:
+                config["db/host"] = "db7"
+                for changes in config.watch(prefix="db/"):
                     print(changes)
                     break
         """

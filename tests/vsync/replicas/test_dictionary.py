@@ -13,7 +13,7 @@ from tests.vsync.memory_nodes import WAIT, Nodes
 from tests.vsync.replicas.programs import Log
 from tests.waiting import until
 from vsync import MISSING, ReplicatedDict
-from vsync.replicas import entries
+from vsync.replicas import writes
 from vsync.replicas.driver.steps import MAX_WRITE
 from vsync.runtime.node import post_to_ring
 
@@ -175,7 +175,7 @@ def test_a_callback_sees_a_whole_update_or_clear(nodes, name):
 
 def test_an_update_that_cannot_be_atomic_is_refused(nodes, name):
     halves = {"a": bytes(600_000), "b": bytes(600_000)}
-    largest = {"largest": bytes(MAX_WRITE - len(entries.change("largest", bytes(70_000))) + 70_000)}
+    largest = {"largest": bytes(MAX_WRITE - len(writes.change("largest", bytes(70_000))) + 70_000)}
 
     async def update():
         async with vsync.AsyncReplicatedDict(nodes[2], name) as other:
@@ -247,8 +247,9 @@ def test_tasks_and_threads_share_a_dictionary(nodes, name):
             with pytest.raises(TimeoutError, match="has not answered") as read:
                 await shared.get("k", timeout=0)
             assert "may still be applied" not in str(read.value)
-            with pytest.raises(TimeoutError, match="may still be applied"):
+            with pytest.raises(TimeoutError) as unsent:
                 await shared.delete("absent", timeout=0)
+            assert "may still be applied" not in str(unsent.value)
             await shared.resume()
             await shared.set("a", 1)
             shared.submit("last", True)

@@ -7,7 +7,7 @@ import pytest
 
 import vsync
 from tests.vsync.memory_nodes import WAIT, Nodes
-from vsync.replicas import entries
+from vsync.replicas import writes
 from vsync.replicas.driver import flows
 
 
@@ -62,7 +62,7 @@ def test_on_change_can_use_the_dictionary_for_the_first_entries(nodes, name):
 
 def test_an_update_is_refused_before_the_entries_beyond_the_limit_are_encoded():
     with pytest.raises(vsync.MessageTooLarge):
-        entries.changes({1: bytes(60), 2: bytes(60), 3: object()}, 100)
+        writes.changes({1: bytes(60), 2: bytes(60), 3: object()}, 100)
 
 
 def test_keys_beyond_the_limits(nodes, name):

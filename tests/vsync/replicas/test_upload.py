@@ -9,7 +9,7 @@ import pytest
 
 import vsync
 from tests.vsync.memory_nodes import WAIT, Nodes
-from tests.vsync.replicas.programs import Log, calls_of, listed, wait_for_checkpoint
+from tests.vsync.replicas.programs import Log, calls_of, listed, member_of, wait_for_checkpoint
 from tests.waiting import until
 from vsync import ReplicatedDict
 from vsync.replicas import upload
@@ -42,17 +42,14 @@ def test_the_save_of_the_creator_is_the_first_checkpoint_and_all_members_load_it
 
 
 def test_checkpoints_keep_the_log_short(nodes, name):
-    applied = []
     with ReplicatedDict(nodes[1], name) as shared:
         for number in range(40):
             shared["k"] = [number, bytes(200)]
     row = listed(nodes[1], name)
     assert (row["checkpoints"], row["size"] < 300, row["log_size"] < 2500) == (2, True, True)
-    with vsync.Replica(nodes[2], name, apply=applied.append, save=bytes, load=len) as replica:
-        replica.sync(WAIT)
-    assert len(applied) < 12
     with ReplicatedDict(nodes[3], name) as shared:
         assert shared["k"][0] == 39
+        assert member_of(shared).applier.writes < 12
 
 
 def test_close_finishes_the_checkpoint_that_the_last_write_has_made_due(nodes, name, monkeypatch):
