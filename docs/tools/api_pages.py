@@ -62,14 +62,20 @@ def _members(name: str) -> Iterator[str]:
     kind = PUBLIC[name]
     bases = [other for base in kind.__mro__[1:] for other, thing in PUBLIC.items() if thing is base]
     model = name.replace("Async", "") if "Async" in name else next(iter(bases), "")
+    inherited = []
+    if name.startswith("dlm.") and name.endswith("Dict"):  # it adds at most the guard to the class of vsync
+        model = f"vsync.{'Async' * ('Async' in name)}ReplicatedDict"
+        inherited = [key for key, each in _members_of(name).items() if each is _members_of(model).get(key)]
     attributes, known = _attributes(name), _attributes(model) if model else {}
     shared = [key for key in attributes if attributes[key] == known.get(key)]
     if own := [_item(f"`{key}`{rest}") for key, rest in attributes.items() if key not in shared]:
         yield "**Attributes**\n\n" + "\n".join(own)
     if shared:
         yield f"**Attributes as in** :class:`{model}`: {codes(shared)}."
+    if methods := [key for key in inherited if key not in attributes]:
+        yield f"**Methods as in** :class:`{model}`: {codes(methods)}."
     for key, member in _members_of(name).items():
-        if member is not None and key not in attributes:
+        if member is not None and key not in attributes and key not in inherited:
             text = inspect.getdoc(getattr(kind, key))
             is_repeated = (
                 model and key in _members_of(model) and text == inspect.getdoc(getattr(PUBLIC[model], key))

@@ -34,7 +34,7 @@ def entries():
     text = "".join(page.read_text() for page in API_PAGES)
     entry = r"^#{3,4} `([\w.]+)`\n\n(?:```py\n(.*?)```\n)?(.*?)(?=^#|\Z)"
     for name, signature, body in re.findall(entry, text, re.DOTALL | re.MULTILINE):
-        description, _, attributes = body.partition("**Attributes")
+        description, _, attributes = body.replace("**Methods as", "**Attributes as").partition("**Attributes")
         add(name, signature, description)
         for key, *parts in re.findall(r"(?m)^- `(\w+)`(?: \(`(.*?)`\))?:(.*)", attributes):
             add(f"{name}.{key}", *parts)
