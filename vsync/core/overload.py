@@ -8,8 +8,9 @@ its clients' work costs, at whichever member that is, and derives an *allowance*
    all that keeps or recovers a lock, bring none. They wait here only behind earlier requests of their own session.
    A request that has needed no message costs nothing, because the token never waits for more than one turn of the
    event loop. Work that no request brings, such as a timeout, counts too (``Host.takes_turn``).
-2. When the allowance is spent, new work waits here. Each visit renews the allowance. The user who has got least
-   goes first, and the sessions of a user take turns.
+2. When the allowance is spent, new work waits here. Each visit renews the allowance, except for the work that it
+   has left in the send queue. Otherwise work would pile up behind a large message, and then leave in one visit.
+   The user who has got least goes first, and the sessions of a user take turns.
 3. If the time between two visits exceeds the target, the allowance shrinks to what would have fitted, but never
    below ``LEAST``. If it is spent in less time, it grows. An idle ring rests for longer than the target, so every
    burst begins with short visits. That matters, because the roll call forgives only a few long ones.
@@ -61,7 +62,7 @@ class Admission:
 
     def __init__(self) -> None:
         self.allowance = LEAST
-        self.left = LEAST  #: what remains of it. The core subtracts the work that it passes on
+        self.left = LEAST  #: what remains of it. The core spends the work that it passes on
         self._rate = 0  #: the work that the ring has been seen to finish within the target
         self.refilled = 0  #: since the last visit
         self.waiting: dict[int, deque[Waiting]] = {}  #: by session, or its complement for ``Host.takes_turn``
@@ -72,7 +73,8 @@ class Admission:
         self._least_got = 0  #: at the last turn
         self._askers: OrderedDict[int, int] = OrderedDict()  #: when each session last asked, oldest first
         self._is_alone = True  #: a ring of one can exclude nobody, and its token visits only for messages
-        self._taken = 0  #: before the last visit. That visit has sent it, so the present rotation shows its cost
+        self._sent = 0  #: the work that the last visit has sent, so the present rotation shows its cost
+        self._queued: deque[tuple[int, int]] = deque()  #: ``messages_tx`` when some work has left, and that work
         self._crowded_until = 0  #: a request has had to wait recently
         self._was_crowded = False  #: at the last visit
         self._visited_at = self._renewed_at = self._refilled_at = 0
@@ -93,6 +95,8 @@ class Admission:
                 self.left += gain
                 self.refilled += gain
         self.left -= work
+        if work and (engine.queue or engine.pieces):
+            self._queued.append((engine.counters["messages_tx"] + len(engine.queue) + bool(engine.pieces), work))
 
     def must_wait(self, session: int, work: int) -> bool:
         """Decide about a request while the allowance is spent, or while others wait."""
@@ -160,19 +164,29 @@ class Admission:
 
     def visit(self, engine: Engine, now: int) -> None:
         """The token was here: adapt the allowance, and renew it."""
-        ring, taken = engine.ring, max(self.allowance - self.left, 0)
+        ring, unsent = engine.ring, self._unsent_work(engine) if self._queued else 0
+        sent = max(self.allowance - self.left - unsent, 0)
         if engine.lease_basis is not None:
             self._quickest = min(self._quickest, ring.last_accepted - engine.lease_basis)
         took, target = max(now - self._visited_at - self._quickest, 1), int(TARGET * engine.timing.hold)
         self._was_crowded = now < self._crowded_until
         if took > target or self.left <= 0:
-            fits = max(taken + self.refilled, self._taken) * target // took
+            fits = max(sent + self.refilled, self._sent) * target // took
+            if unsent and took <= target:  # little may have left, but that was not for lack of time
+                fits = max(fits, self.allowance)
             may_grow = (took <= target or self.refilled > 0) and not ring.alone
             most = self.allowance + (self.allowance + 1) // 2 if may_grow else self.allowance
             self.allowance = max(min(fits, most), LEAST)
             self._rate = min(fits, self.allowance)
-        self._taken, self.left, self._visited_at, self._renewed_at = taken, self.allowance, now, now
+        self._sent, self.left, self._visited_at, self._renewed_at = sent, self.allowance - unsent, now, now
         self.refilled, self._refilled_at = 0, now
+
+    def _unsent_work(self, engine: Engine) -> int:
+        if not (engine.queue or engine.pieces):
+            self._queued.clear()  # the counter misses the messages that were withdrawn
+        while self._queued and self._queued[0][0] <= engine.counters["messages_tx"]:
+            self._queued.popleft()
+        return sum(work for _, work in self._queued)
 
     def renew_if_stalled(self, engine: Engine, now: int) -> None:
         """Renew the allowance if no token comes. The ring's own timers fire often enough for that."""

@@ -23,9 +23,9 @@ class SlowCores(Cores):
     is_cut = False
     stop_when = bool  #: is asked after each output
 
-    def __init__(self, count=2):
+    def __init__(self, count=2, **more):
         self.visits, self._delivered = [], 0
-        super().__init__(count)
+        super().__init__(count, **more)
         for session in (GREEDY, OTHER):
             self[1].open_session(session, Credentials(session, 1000 + session, 1), self.now)
         self.admission, self._numbers = self[1].admission, iter(range(1, 1 << 20))
@@ -125,6 +125,32 @@ def test_the_allowance_does_not_refill_while_messages_wait_for_the_token():
         cores.now += 1_000
         count += len(cores.locks(GREEDY, 1))
     assert count <= cores.admission.allowance + 1
+
+
+@pytest.mark.parametrize("kind", ["lock", "multi-lock", "group message"])
+def test_work_does_not_pile_up_behind_a_large_message(kind):
+    """That message takes several quick visits, and all that waits behind it would leave in the last one."""
+    cores = SlowCores(packet_bytes=15_000)
+    cores.call(1, "group", "join", GREEDY, group="g")
+    cores.send(GREEDY, "send", "group", group="g", data=bytes(1_000_000))
+    if kind == "lock":
+        keys = cores.locks(GREEDY, 4 * LEAST)
+    elif kind == "multi-lock":
+        wanted = {h: [(b"m%d" % (h + part), EX) for part in range(8)] for h in range(8, 4 * LEAST + 8, 8)}
+        keys = [cores.send(GREEDY, "lock_all", h=h, locks=locks) for h, locks in wanted.items()]
+    else:
+        keys = [cores.send(GREEDY, "send", "group", group="g", data=b"small") for _ in range(4 * LEAST)]
+    engine, allowances, queued = cores[1].engine, set(), []
+
+    def note():
+        if engine.pieces:
+            allowances.add(cores.admission.allowance)
+            queued.append(len(engine.queue))
+
+    cores.stop_when = note
+    assert all(answer.ok for answer in cores.until_answered(keys))
+    assert 0 < max(queued) <= len(keys) // 4
+    assert allowances == {LEAST}
 
 
 def test_an_idle_ring_has_shown_no_rate():
