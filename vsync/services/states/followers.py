@@ -124,6 +124,8 @@ class Followers:
             self._send(name, partial(self._push_entry, audience, index, entry), len(entry))
 
     def _push_entry(self, audience: _Audience, index: int, entry: bytes, name: str) -> Iterator[int]:
+        if audience.is_outdated:  # it counts as no work, so it must not look at each follower
+            return
         # Pushes of the same object share one frame.
         usual, last = {"group": name, "entry": entry, "last": False}, {"group": name, "entry": entry, "last": True}
         followers = audience.followers

@@ -131,3 +131,15 @@ def test_entries_that_still_wait_at_a_view_change_come_with_the_next_plan(cores)
     assert (told(cores, members[0]), told(cores, members[-1])) == (["entry", "reset"], ["reset"])
     args = {"group": "s0", "writer": b"w", "generation": GENERATION, "reloads": 0, "index": 1}
     assert cores.call(members[-1], "states", "follow", **args)["index"] == 2
+
+
+def test_entries_that_a_view_change_has_superseded_cost_nothing_for_each_member(cores):
+    """They count as no work, so one portion takes many of them, just when the new ring needs the node."""
+    members, followers = members_of(cores, 100), cores.cores[2].states._followers
+    followers.backlog.pause = 100_000
+    for index in range(2, 102):
+        followers.publish("s0", index, b"small")
+    followers.end_view()
+    cores.is_counting = True
+    cores.until(lambda: "reset" in told(cores, members[0]))
+    assert cores.longest < 100 * len(members)
