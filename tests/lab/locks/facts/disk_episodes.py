@@ -81,7 +81,7 @@ class DiskEpisodes(Faults):
         if len(rest) > len(gone) and self.rng.random() < 0.5:  # no process remembers the loss
             self.kill(rest)
             self.continue_with(rest)
-        for host in gone:
+        for running, host in enumerate(gone, len(rest) + 1):
             if self.rng.random() < 0.4:
                 host.corrupt_file(STORE)
             host.start()
@@ -89,7 +89,8 @@ class DiskEpisodes(Faults):
                 self.world.until_step()
                 self.kill([host])
                 host.start()
-            self.world.insist("a return", partial(_meet, [host, *rest]))
+            if 2 * running > len(self.votes):  # two of four nodes have no quorum
+                self.world.insist("a return", partial(_meet, [host, *rest]))
         self._work()
 
     def overtake(self) -> None:
