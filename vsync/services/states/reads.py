@@ -3,6 +3,8 @@
 A confirmed change is on one disk of each quorum, so the highest position that a quorum names covers all that was
 confirmed before the question. No later view can have confirmed anything by then, because a member that has left
 this view does not answer.
+
+Any quorum will do, so a node asks only the members whose answers came first last time. That halves the frames.
 """
 
 from __future__ import annotations
@@ -14,6 +16,9 @@ from vsync.store.store import REPAIR_US, Store
 from vsync.types.views import View
 from vsync.wire.store_frames import Answer, Question, StateFrame
 
+ASK_ALL_US = 2_000  #: If those members have not answered by then, the others are asked too.
+ASK_ALL_EVERY = 100  #: So many questions apart, all are asked from the start, because others may be quicker by now.
+
 Action = Callable[[], None]
 
 
@@ -24,8 +29,9 @@ class Reads:
         self.due: int | None = None
         self._me, self._store, self._send = me, store, send
         self._others = tuple(node for node in view.nodes if node != me)
+        self._quickest = self._others  # with this node, they were the last quorum
         self._number = 0
-        self._answers: dict[int, int] = {}  # by member: what it has stored
+        self._answers: dict[int, int] = {}  # by member, this one first: what it has stored
         self._new: list[Action] = []
         self._asked: list[Action] = []
         self.answered: deque[tuple[int, list[Action]]] = deque()  #: each with the position that it must see
@@ -56,12 +62,14 @@ class Reads:
         """Ask again, if ``due`` has passed."""
         if self.due is not None and now >= self.due:
             self.due = now + REPAIR_US
-            self._send(self._others, Question(self._number))
+            self._send(tuple(node for node in self._others if node not in self._answers), Question(self._number))
 
     def _ask(self, now: int) -> None:
         self._asked, self._new, self._answers = self._new, [], {self._me: self._store.reported}
-        self._number, self.due = self._number + 1, now + REPAIR_US
-        self._send(self._others, Question(self._number))
+        self._number += 1
+        members = self._quickest if self._number % ASK_ALL_EVERY else self._others
+        self.due = now + (ASK_ALL_US if len(members) < len(self._others) else REPAIR_US)
+        self._send(members, Question(self._number))
         self._count(now)
 
     def _count(self, now: int) -> None:
@@ -69,7 +77,7 @@ class Reads:
             return
         position = max(1, *self._answers.values())  # the view's first position stands for all earlier views
         self.answered.append((position, self._asked))
-        self._asked, self.due = [], None
+        self._asked, self.due, self._quickest = [], None, tuple(self._answers)[1:]
         if position > self._store.confirmed:
             self._store.listen()
             self._store.expect(position)

@@ -52,6 +52,8 @@ TINY: dict[str, tuple[float, tuple[int, ...]]] = {
     "vsync.services.states.own_copy.UNWRITTEN_BYTES": (0.5, (0, 60)),
     "vsync.services.states.log.EARLY_BYTES": (0.4, (0, 400)),
     "vsync.services.states.log.FETCHED_BYTES": (0.4, (1, 100)),
+    "vsync.services.states.reads.ASK_ALL_US": (0.2, (1, 20_000)),
+    "vsync.services.states.reads.ASK_ALL_EVERY": (0.3, (1, 3)),
     "vsync.services.states.transfer.BURST_BYTES": (0.4, (100, 300)),
     "vsync.services.states.transfer.AT_ONCE": (0.3, (2,)),
     "vsync.services.states.service.UPLOAD_US": (0.2, (100_000,)),
