@@ -23,12 +23,20 @@ KEYS = 50  #: of the dictionary that lasts
 
 def use_threads(url: str, label: str, numbers: Iterable[int]) -> None:
     """Make these rounds with the library for threads."""
-    with dlm.Client(url) as locks, vsync.connect(url) as client, vsync.ReplicatedDict(client, label) as lasting:
+    with (
+        dlm.Client(url) as locks,
+        vsync.connect(url) as client,
+        locks.dictionary(label) as lasting,
+        lasting.watch() as slow,
+    ):
+        next(slow)  # and never again, so that it collects the net changes of the whole run
         for number in numbers:
             name = f"{label}/{number}"
             _use_locks(locks, name)
             _use_facts(locks, name)
             _use_groups(client, name)
+            _use_guards(locks, lasting, name)
+            _use_prefixes(lasting, name)
             locks.counter(label).add()
             lasting[number % KEYS] = os.urandom(VALUE_BYTES)
             with dlm.Client(url) as brief:
@@ -59,6 +67,26 @@ def _use_facts(locks: dlm.Client, name: str) -> None:
     locks.reset_once(f"{name}/job")
 
 
+def _use_guards(locks: dlm.Client, lasting: dlm.ReplicatedDict, name: str) -> None:
+    with locks.lock(name) as held, lasting.guarded(held) as mine:
+        mine["guarded"] = mine.get("guarded", 0) + 1
+    with locks.all(f"{name}/1", f"{name}/2") as both, lasting.guarded(both) as mine:
+        mine.modify("guarded", lambda count: count + 1)
+    with locks.semaphore(name, 3) as permit, lasting.guarded(permit) as mine:
+        mine.commit({"permit": name})
+
+
+def _use_prefixes(lasting: dlm.ReplicatedDict, name: str) -> None:
+    """One watch is closed, and the other one is dropped."""
+    prefix = f"{name}/"
+    entries = {f"{prefix}{number}": number for number in range(3)}
+    with lasting.watch(prefix) as watch:
+        assert next(watch) == {}
+        assert lasting.commit(entries, expect=dict.fromkeys(entries, dlm.MISSING))
+        assert next(watch) == next(lasting.watch(prefix)) == lasting.copy(prefix) == entries
+        lasting.clear(prefix)
+
+
 def _use_groups(client: vsync.Client, name: str) -> None:
     with client.watch(f"{name}/group"), client.join(f"{name}/group") as group:
         group.send(b"hello")
@@ -69,7 +97,7 @@ def _use_groups(client: vsync.Client, name: str) -> None:
 
 async def use_tasks(url: str, label: str, numbers: Iterable[int]) -> None:
     """Make these rounds with the library for asyncio, where calls meet and are cancelled."""
-    async with dlm.AsyncClient(url) as locks:
+    async with dlm.AsyncClient(url) as locks, locks.dictionary(f"{label}-lasting") as lasting:
         for number in numbers:
             name = f"{label}/{number}"
             async with dlm.AsyncClient(url) as brief, brief.lock(name), brief.semaphore(name, 1):
@@ -78,10 +106,24 @@ async def use_tasks(url: str, label: str, numbers: Iterable[int]) -> None:
                     await asyncio.wait_for(waiters, 0.005)
             async with await locks.election(name).campaign():
                 await asyncio.gather(*[locks.barrier(name, 2).wait() for _ in range(2)])
+            await _use_dictionary(locks, lasting, name)
             await locks.counter(name).add()
             await locks.counter(name).delete()
             async with vsync.AsyncClient(url) as client, vsync.AsyncReplicatedDict(client, label) as visited:
                 await visited.set("round", number)
+
+
+async def _use_dictionary(locks: dlm.AsyncClient, lasting: dlm.AsyncReplicatedDict, name: str) -> None:
+    prefix = f"{name}/"
+    key = f"{prefix}key"
+    async with lasting.watch(prefix) as watch, locks.lock(name) as held, lasting.guarded(held) as mine:
+        assert await anext(watch) == {}
+        with contextlib.suppress(TimeoutError):
+            await asyncio.wait_for(anext(watch), 0.001)
+        assert await mine.commit({key: 0}, expect={key: dlm.MISSING})
+        await asyncio.gather(*[mine.modify(key, lambda count: count + 1) for _ in range(2)])
+        assert await anext(watch) == await anext(lasting.watch(prefix)) == {key: 2}
+        await mine.clear(prefix)
 
 
 def _until_input_is_closed() -> Iterator[int]:
