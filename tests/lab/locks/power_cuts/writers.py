@@ -22,7 +22,7 @@ class Writers:
     """One ``writer`` at each node. They have the methods of ``Programs``."""
 
     store = "states"
-    progress = {"confirmed writes": 10}  # noqa: RUF012 - at least, between two crashes that count
+    progress = {"confirmed writes": 10, "guarded writes": 1}  # noqa: RUF012 - at least, between crashes that count
     verdict = "no write that was confirmed or seen is lost, and none was applied twice"
 
     def __init__(self, ledger: Ledger, folder: Path, chance: Random) -> None:
@@ -64,6 +64,7 @@ class Writers:
         for kind, _, text in (line.decode().strip().partition(" ") for line in lines):
             self._ledger.violations.append(text) if kind == "violation" else self._known.add(text)
             self._ledger.counts["confirmed writes"] += kind == "confirmed"
+            self._ledger.counts["guarded writes"] += kind == "guarded"
 
     def audit(self, url: str) -> None:
         """No key is ever deleted, so a read must have all that was known before it."""
