@@ -51,7 +51,8 @@ def last_row(table):
 
 def test_feature_bench(run, shrink):
     shrink(rates, SETTLE_S=0)
-    wanted = ["message", "members-everywhere", "notify-10", "counters-1000"]
+    wanted = ["message", "dict-commit", "dict-modify-3", "dict-prefix-1000", "members-everywhere", "notify-10"]
+    wanted += ["watch-10", "counters-1000"]
     rows = run(feature_bench, f"--only {' --only '.join(wanted)} -s threads -n 1 --turn 0.02 --json")
     assert [row["row"] for row in rows if row["value"] > 0 and row["frames_per_op"] > 0] == wanted
 

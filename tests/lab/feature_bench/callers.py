@@ -69,6 +69,10 @@ class Caller:
         """Return the name of a random one of the row's counters."""
         return f"{self.row}-{random.randrange(count)}"
 
+    def prefix(self, group: int) -> str:
+        """Return the prefix of one group of the row's keys."""
+        return f"{self.row}/{group}/"
+
     def again(self) -> Any:
         """Return whether another operation follows. The first call waits for the start."""
         if self._end:

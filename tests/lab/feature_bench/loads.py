@@ -6,6 +6,7 @@ from typing import NamedTuple
 
 KEYS = 1000  #: of a dictionary
 VALUE_BYTES = 64  #: of an entry or a message
+GROUP = 100  #: keys that share a prefix
 PORTION = 1000  #: of counters, which one turn creates well within the time limit of a command
 
 
@@ -26,11 +27,22 @@ class Load(NamedTuple):
     weight: float = 1  #: what one operation of one caller adds to the result
     durable: bool = False  #: our nodes sync to the disk too, so no peer has its log in memory
     is_isolated: bool = False  #: it needs new servers, because its data would slow down other rows or fill a quota
+    needs: str = ""  #: a method of the dictionary, without which an older checkout is left out
 
 
 def _of_dictionary(load: Load) -> Load:
     """Create the dictionary beforehand, because all nodes report to each other while it is new."""
     return load._replace(setup=(Load("write", repeats=1),), durable=True)
+
+
+def _among_keys(count: int) -> Load:
+    groups = count // GROUP
+    setup = (Load("fill_prefixes", (groups,), repeats=1),)
+    return Load("read_prefix", (groups,), setup=setup, durable=True, is_isolated=count > KEYS, needs="watch")
+
+
+def _watched(background: str, watches: int, length: float = 1) -> Load:
+    return _of_dictionary(Load("notify", (watches,), background=background, length=length, needs="watch"))
 
 
 def _among_counters(count: int) -> Load:
@@ -69,6 +81,10 @@ USUAL_LOADS = {
     "dict-write": _of_dictionary(Load("write")),
     "dict-write-12": _of_dictionary(Load("write", callers=12, programs=12)),
     "dict-read": _of_dictionary(Load("read")),
+    "dict-commit": _of_dictionary(Load("commit", (10,), needs="commit")),
+    "dict-modify": _of_dictionary(Load("modify", needs="modify")),
+    "dict-modify-3": _of_dictionary(Load("modify", callers=3, needs="modify")),
+    "dict-prefix-1000": _among_keys(1000),
 }
 #: These take long, so only ``--only`` selects them.
 EXTRA_LOADS = {
@@ -76,6 +92,10 @@ EXTRA_LOADS = {
     "members-everywhere": _of_dictionary(Load("write_to_all", background="follow", is_everywhere=True)),
     "notify-10": _of_dictionary(Load("notify", (10,), background="await_changes")),
     "notify-100": _of_dictionary(Load("notify", (100,), background="await_changes", length=3)),
+    "watch-10": _watched("watch_as_members", 10),
+    "watch-100": _watched("watch_as_members", 100, length=3),
+    "watch-shared-100": _watched("watch_one_copy", 100, length=3),
+    "dict-prefix-100000": _among_keys(100_000),
     "large-16k": _of_dictionary(Load("write", (16 << 10, 256), length=3)),
     "large-256k": _of_dictionary(Load("write", (256 << 10, 16), length=3)),
     "counters-1000": _among_counters(1000),

@@ -33,6 +33,8 @@ class Program:
 
     def begin(self, load: Load, row: str, name: str, has_background: bool) -> bool:
         """Start the background of a turn. Return false if the system has no recipe for the load."""
+        if load.needs and isinstance(self._recipes, Ours) and not hasattr(vsync.ReplicatedDict, load.needs):
+            return False
         self._turn = Turn(load, row, name)
         self._background = self._prepare(
             load.background, has_background and hasattr(self._recipes, load.background)

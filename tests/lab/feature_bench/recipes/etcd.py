@@ -19,18 +19,20 @@ from urllib.parse import urlencode
 import grpc
 
 from tests.lab.feature_bench.callers import VALUE, WAIT_S, Caller
-from tests.lab.feature_bench.loads import KEYS, VALUE_BYTES
+from tests.lab.feature_bench.loads import GROUP, KEYS, VALUE_BYTES
 from tests.lab.feature_bench.receipts import Receipts
 from tests.lab.feature_bench.recipes.tooz_groups import ToozGroups
 from tests.lab.lock_bench.peers.certificate import Tls
 from tests.lab.lock_bench.peers.etcd import LEASE_S
-from tests.lab.lock_bench.peers.etcd_grpc import EtcdGrpc, key_range, new_channel
+from tests.lab.lock_bench.peers.etcd_grpc import EtcdGrpc, key_range, new_channel, succeeded
 from tests.lab.lock_bench.peers.protobuf import field, fields, first
 from tests.lab.lock_bench.peers.services import RETRY_S
 
 Admitted = Callable[[Mapping[bytes, None]], Iterable[bytes]]  #: selects the holders from the keys of a queue
 
 READER, WRITER = b"/r", b"/w"
+TRANSACTION, RANGE = "/etcdserverpb.KV/Txn", "/etcdserverpb.KV/Range"
+VERSION, SAME_VALUE = 0, 3  #: of ``Compare.target``
 
 
 class Etcd(ToozGroups):
@@ -190,6 +192,48 @@ class Etcd(ToozGroups):
         ):
             caller.stay()
 
+    watch_as_members = watch_one_copy = await_changes
+
+    def commit(self, caller: Caller, count: int) -> None:
+        """The two transactions that alternate are encoded beforehand."""
+        keys = [f"{caller.name}/{number}".encode() for number in range(count)]
+        one, other = ({key: os.urandom(VALUE_BYTES) for key in keys} for _ in range(2))
+        self._etcd.transact(*itertools.starmap(_put, one.items()))
+        requests = [
+            b"".join(field(1, field(2, SAME_VALUE) + field(3, key) + field(7, old[key])) for key in keys)
+            + b"".join(field(2, _put(key, new[key])) for key in keys)
+            for old, new in ((one, other), (other, one))
+        ]
+        while caller.again():
+            assert succeeded(self._etcd.call(TRANSACTION, requests[caller.operations % 2]))
+
+    def modify(self, caller: Caller) -> None:
+        """It needs no read: the caller remembers the key, and a transaction that fails returns the newer one."""
+        key, version, number = caller.name.encode(), 0, 0
+        otherwise = field(3, field(1, field(1, key)))
+        while caller.again():
+            while True:
+                condition = field(1, field(2, VERSION) + field(3, key) + field(4, version))
+                write = field(2, _put(key, b"%d" % (number + 1)))
+                if succeeded(response := self._etcd.call(TRANSACTION, condition + write + otherwise)):
+                    break
+                found = fields(first(response, 3, 1, 2))
+                version, number = found[4][0], int(found[5][0])
+            version, number = version + 1, number + 1
+            caller.turn.record.numbers.append(number)
+
+    def fill_prefixes(self, caller: Caller, groups: int) -> None:
+        while caller.again():
+            for prefix in map(caller.prefix, range(groups)):
+                self._etcd.transact(*(_put(f"{prefix}{number}".encode(), VALUE) for number in range(GROUP)))
+
+    def read_prefix(self, caller: Caller, groups: int) -> None:
+        """The response is not decoded. Its last field is the number of keys."""
+        count = field(4, GROUP)
+        while caller.again():
+            prefix = caller.prefix(random.randrange(groups)).encode()
+            assert self._etcd.call(RANGE, key_range(prefix)).endswith(count)
+
     def read(self, caller: Caller) -> None:
         self._etcd.put(caller.name, VALUE)
         while caller.again():
@@ -246,7 +290,7 @@ class _Queue:
 
     def _start_watch(self) -> None:
         prefix = self._name + b"/"
-        response = fields(self._etcd.call("/etcdserverpb.KV/Range", key_range(prefix)))
+        response = fields(self._etcd.call(RANGE, key_range(prefix)))
         pairs = sorted(map(fields, response[2]), key=lambda pair: pair[2])
         self._keys = {pair[1][0]: None for pair in pairs}
         self._watch = self._etcd.watch(prefix, first(response[1][0], 3) + 1)

@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import random
-from collections.abc import AsyncIterator
+import threading
+from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, closing
 from typing import Any
 
 import dlm
 import vsync
 from tests.lab.feature_bench.callers import VALUE, WAIT_S, Caller
-from tests.lab.feature_bench.loads import KEYS, VALUE_BYTES
+from tests.lab.feature_bench.loads import GROUP, KEYS, VALUE_BYTES
 from tests.lab.feature_bench.receipts import Receipts
 from tests.lab.feature_bench.recipes.tooz_groups import ToozGroups
 
@@ -182,6 +184,32 @@ class Ours:
             while await done(caller.again()):
                 assert await done(shared.get(0)) == VALUE
 
+    async def commit(self, caller: Caller, count: int) -> None:
+        keys = [f"{caller.name}/{number}" for number in range(count)]
+        old, new = ({key: os.urandom(VALUE_BYTES) for key in keys} for _ in range(2))
+        async with self._dictionary(self._groups, caller) as shared:
+            await done(shared.update(old))
+            while await done(caller.again()):
+                assert await done(shared.commit(new, expect=old))
+                old, new = new, old
+
+    async def modify(self, caller: Caller) -> None:
+        async with self._dictionary(self._groups, caller) as shared:
+            while await done(caller.again()):
+                number = await done(shared.modify(caller.name, lambda old: old + 1, default=0))
+                caller.turn.record.numbers.append(number)
+
+    async def fill_prefixes(self, caller: Caller, groups: int) -> None:
+        async with self._dictionary(self._groups, caller) as shared:
+            while await done(caller.again()):
+                for prefix in map(caller.prefix, range(groups)):
+                    await done(shared.update({f"{prefix}{number}": VALUE for number in range(GROUP)}))
+
+    async def read_prefix(self, caller: Caller, groups: int) -> None:
+        async with self._dictionary(self._groups, caller) as shared:
+            while await done(caller.again()):
+                assert len(await done(shared.copy(caller.prefix(random.randrange(groups))))) == GROUP
+
     async def notify(self, caller: Caller, members: int) -> None:
         with closing(Receipts(caller, members)) as receipts:
             receipts.listen()
@@ -198,10 +226,46 @@ class Ours:
         async with AsyncExitStack() as stack:
             receipts = stack.enter_context(closing(Receipts(caller, members)))
             for _ in range(members):
-                client = await self._connect()
-                stack.push_async_callback(_close, client)
-                await stack.enter_async_context(self._dictionary(client, caller, on_change))
+                await self._new_member(stack, caller, on_change)
             await done(caller.stay())
+
+    async def watch_as_members(self, caller: Caller, members: int, watches: int = 1) -> None:
+        async with AsyncExitStack() as stack:
+            receipts = stack.enter_context(closing(Receipts(caller, members * watches)))
+            for _ in range(members):
+                shared = await self._new_member(stack, caller)
+                for _ in range(watches):
+                    await self._follow(stack, shared.watch(caller.name), receipts.note_change)
+            await done(caller.stay())
+
+    async def watch_one_copy(self, caller: Caller, watches: int) -> None:
+        await self.watch_as_members(caller, 1, watches)
+
+    async def _follow(self, stack: AsyncExitStack, watch: Any, on_batch: Callable[[], None]) -> None:
+        """Read the first batch, and leave the others to a thread or a task until ``stack`` closes the watch."""
+
+        async def in_task() -> None:
+            async for _ in watch:
+                on_batch()
+
+        def in_thread() -> None:
+            for _ in watch:
+                on_batch()
+
+        if self._is_async:
+            await anext(watch)
+            stack.push_async_callback(done, asyncio.create_task(in_task()))
+        else:
+            next(watch)
+            (thread := threading.Thread(target=in_thread, daemon=True)).start()
+            stack.callback(thread.join)
+        stack.callback(watch.close)
+
+    async def _new_member(self, stack: AsyncExitStack, caller: Caller, on_change: Any = None) -> Any:
+        """Open the dictionary of the row on a connection of its own."""
+        client = await self._connect()
+        stack.push_async_callback(_close, client)
+        return await stack.enter_async_context(self._dictionary(client, caller, on_change))
 
     async def _connect(self) -> Any:
         return await vsync.AsyncClient(self._target).open() if self._is_async else vsync.connect(self._target)

@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from kazoo.client import KazooClient
-from kazoo.exceptions import NodeExistsError
+from kazoo.exceptions import BadVersionError, NodeExistsError
 
 from tests.lab.feature_bench.callers import VALUE, WAIT_S, Caller
 from tests.lab.feature_bench.loads import KEYS, VALUE_BYTES
@@ -146,6 +146,28 @@ class ZooKeeper(ToozGroups):
         path = self._client.create(f"/{caller.name}", VALUE)
         while caller.again():
             assert self._latest(path) == VALUE
+
+    def commit(self, caller: Caller, count: int) -> None:
+        paths = [self._client.create(f"/{caller.name}-{number}") for number in range(count)]
+        while caller.again():
+            transaction = self._client.transaction()
+            for path in paths:
+                transaction.set_data(path, VALUE, version=caller.operations)
+            assert transaction.commit()[-1].version == caller.operations + 1
+
+    def modify(self, caller: Caller) -> None:
+        """The caller remembers the znode, and reads it only after a conflict."""
+        self._client.ensure_path(path := f"/{caller.name}")
+        version = number = 0
+        while caller.again():
+            while True:
+                try:
+                    version = self._client.set(path, b"%d" % (number + 1), version).version
+                    break
+                except BadVersionError:
+                    value, found = self._client.get(path)
+                    version, number = found.version, int(value)
+            caller.turn.record.numbers.append(number := number + 1)
 
     def _latest(self, path: str) -> bytes:
         """A read is only up to date after a ``sync``. Both are sent together."""

@@ -49,7 +49,7 @@ class EtcdGrpc:
 
     def create(self, keys: Iterable[bytes]) -> bool:
         """Create all of these keys under the client's lease, unless one of them exists."""
-        return _succeeded(self._transaction(b"".join(_creation(key, self.lease) for key in keys)))
+        return succeeded(self._transaction(b"".join(_creation(key, self.lease) for key in keys)))
 
     def watch(self, prefix: bytes, revision: int = 0) -> Any:
         """Return an iterator over the encoded responses of a new watch. Its ``cancel()`` ends the watch."""
@@ -109,7 +109,7 @@ class AsyncEtcdGrpc:
     async def lock(self, name: str, on_grant: Callable[[], None], timeout_s: float) -> None:
         """Acquire the lock, call the function, and release the lock. A request that fails is not repeated."""
         with suppress(self._error):
-            if _succeeded(await self._transaction(_creation(name.encode(), self._lease), timeout=timeout_s)):
+            if succeeded(await self._transaction(_creation(name.encode(), self._lease), timeout=timeout_s)):
                 on_grant()
                 await self._delete(field(1, name.encode()))
 
@@ -169,6 +169,6 @@ def leader(ports: Sequence[int], tls: Tls | None = None) -> int:
     raise VsyncError("etcd has no leader")
 
 
-def _succeeded(response: bytes) -> bool:
+def succeeded(response: bytes) -> bool:
     """Read the field that follows the header. That has four integers, so its length fits into one byte."""
     return response.startswith(field(2, True), 2 + response[1])
