@@ -165,9 +165,9 @@ class DictCalls(DictFlows):
         that existed, and finally to the newest one, so an atomic write is never split. A reader that is slower than
         the writers gets the net changes of several writes in one item.
 
-        The loop waits out restarts and outages. It ends when you close the watch or the dictionary, which another
-        thread may do. It raises :exc:`~vsync.NotMember` if the dictionary is deleted, and :exc:`~vsync.StateLost`
-        while it is lost. After a recovery, the same watch continues with the differences.
+        The loop waits out restarts and outages. It ends when any thread closes the watch, the dictionary or its
+        client. It raises :exc:`~vsync.NotMember` if the dictionary is deleted, and :exc:`~vsync.StateLost` while it
+        is lost. After a recovery, the same watch continues with the differences.
 
         Example::
 

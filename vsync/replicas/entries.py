@@ -140,7 +140,7 @@ class Entries:
                     return False
                 self._change(dict(new))
             case writes.CLEAR_PREFIX:
-                self._change(dict.fromkeys(self._index.starting_with(writes.fields_of(write))))
+                self._clear(writes.fields_of(write))
             case writes.CLAIM:
                 block, claims = writes.fields_of(write)
                 return self.claims.claim(block, list(map(Claim._make, claims)))
@@ -180,6 +180,18 @@ class Entries:
         finally:
             self._edits += 1
         self._announce(old, new)
+
+    def _clear(self, prefix: str | bytes) -> None:
+        """Like ``_change``. No limit of a write bounds these keys, so none takes a step in Python."""
+        keys = self._index.starting_with(prefix)
+        self._edits += 1
+        try:
+            values = list(map(self._packed.pop, keys))
+            self._index.remove_all(prefix)
+        finally:
+            self._edits += 1
+        if self.on_change is not None or self.subscriptions.by_prefix:
+            self._announce(dict(zip(keys, values, strict=True)), dict.fromkeys(keys))
 
     def _replace(self, packed: dict[Key, Packed], index: KeyIndex) -> None:
         before = self._packed

@@ -53,12 +53,26 @@ class KeyIndex:
         """Return these keys in order. While another thread changes them, the result may be wrong."""
         runs, found = self._runs[type(prefix)], list[Key]()
         for run in map(list.copy, islice(runs, _run_of(runs, prefix), None)):
-            start = bisect_left(run, prefix)
-            end = bisect_left(run, True, start, key=lambda key: not key.startswith(prefix))
-            found += run[start:end]
-            if end < len(run):
+            found += run[span := _span(run, prefix)]
+            if span.stop < len(run):
                 break
         return found
+
+    def remove_all(self, prefix: str | bytes) -> None:
+        """Remove the keys with a prefix. It takes no step in Python for each key."""
+        runs = self._runs[type(prefix)]
+        first, rests = _run_of(runs, prefix), []
+        for run in islice(runs, first, None):
+            span = _span(run, prefix)
+            rests.append(run[: span.start] + run[span.stop :])
+            if span.stop < len(run):
+                break
+        runs[first : first + len(rests)] = filter(None, rests)
+
+
+def _span(run: list[Any], prefix: str | bytes) -> slice:
+    start = bisect_left(run, prefix)
+    return slice(start, bisect_left(run, True, start, key=lambda key: not key.startswith(prefix)))
 
 
 def _run_of(runs: list[list[Any]], key: Key) -> int:

@@ -29,13 +29,13 @@ class BaseWatch:
     __del__ = close  # a loop that ends with ``break`` must not go on collecting changes
 
     async def _next(self) -> dict[Key, Any] | None:
-        """Return the next batch, or ``None`` if the program has closed the watch or its dictionary."""
+        """Return the next batch, or ``None`` if the program has closed the watch, its dictionary or its client."""
         subscription, driver = self._subscription, self._replica._driver
         self._replica._check_caller()
         while not subscription.is_cancelled:
             if (batch := subscription.take()) is not None:
                 return unpack_all(batch)
-            if driver.calls.is_closed:
+            if driver.calls.has_ended_on_purpose:
                 break
             if self._needs_read():
                 await self._read()
@@ -62,7 +62,7 @@ class BaseWatch:
             )
         finally:
             call.give_up()
-        if reply.error is not None and not (driver.calls.is_closed or subscription.is_cancelled):
+        if reply.error is not None and not (driver.calls.has_ended_on_purpose or subscription.is_cancelled):
             raise reply.error
 
 

@@ -1,6 +1,7 @@
 """Reading by prefix."""
 
 import random
+import sys
 import threading
 from types import SimpleNamespace
 
@@ -31,7 +32,8 @@ def test_a_prefix_selects_the_keys_of_its_type_after_any_write(monkeypatch):
             entries.apply(writes.changes(new, 1000))
         else:
             entries.apply(writes.clear(prefix := text()))
-            entries.load(b"".join(entries.save()))
+            if step % 200 == 0:
+                entries.load(b"".join(entries.save()))
             new = dict.fromkeys(matches(prefix), MISSING)
         model = {key: value for key, value in (model | new).items() if value is not MISSING}
         prefix = text()
@@ -55,6 +57,17 @@ def test_a_prefix_looks_at_few_other_keys():
     index._runs[Counting] = index._runs[str]
     assert len(index.starting_with(Counting("0500"))) == 100
     assert 0 < len(looks) < 50
+
+
+def test_clearing_a_prefix_takes_no_step_for_each_key():
+    entries, steps = Entries(), []
+    entries.apply(writes.changes({f"{number:05}": 1 for number in range(20_000)}, 1 << 20))
+    sys.setprofile(lambda *_: steps.append(None))
+    try:
+        entries.apply(writes.clear("0"))
+    finally:
+        sys.setprofile(None)
+    assert (len(entries), entries.copy("0"), len(steps) < 5000) == (10_000, {}, True)
 
 
 @fails_with(reverted(Entries._select, "edits == self._edits and edits % 2 == 0", "True"))

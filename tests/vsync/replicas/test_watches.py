@@ -28,6 +28,10 @@ def test_a_watch_yields_all_entries_and_then_each_write_whole(nodes, name):
         writer.update({"db/a": 1, "db": 5})
         writer.commit({"db/a": MISSING, "db/b": None, "db/": [1], "db/c": MISSING})
         assert next(texts) == {"db/a": MISSING, "db/b": None, "db/": [1]}
+        writer["db/x/1"] = 1
+        assert next(texts) == {"db/x/1": 1}
+        writer.clear("db/x/")
+        assert next(texts) == {"db/x/1": MISSING}
         writer.clear()
         assert next(texts) == {"db/b": MISSING, "db/": MISSING}
         assert next(everything) == dict.fromkeys(["db/a", "db", b"db/", 4], MISSING)
@@ -65,13 +69,13 @@ def test_the_batches_add_up_to_states_that_existed(nodes, name):
         assert [each.result(WAIT) for each in readers] == [shared.copy()] * 3
 
 
-@pytest.mark.parametrize("how", ["watch", "dictionary"])
+@pytest.mark.parametrize("how", ["watch", "dictionary", "client"])
 def test_another_thread_ends_the_loop(nodes, name, how):
-    with ReplicatedDict(nodes[1], name) as shared, ThreadPoolExecutor() as pool:
+    with vsync.connect(nodes[1]) as client, ReplicatedDict(client, name) as shared, ThreadPoolExecutor() as pool:
         next(watch := shared.watch())
         rest = pool.submit(list, watch)
         waiting(watch)
-        (watch if how == "watch" else shared).close()
+        {"watch": watch, "dictionary": shared, "client": client}[how].close()
         assert rest.result(WAIT) == list(watch) == []
 
 

@@ -120,6 +120,11 @@ class Calls:
         """True if it has ended because the program closed it, and not because of an error."""
         return self._leaving and isinstance(self.cause, Ended | NotConnected)
 
+    @property
+    def has_ended_on_purpose(self) -> bool:
+        """True if the program has closed it or its client."""
+        return self.is_closed or (isinstance(self.cause, NotConnected) and str(self.cause) == CLOSED_BY_PROGRAM)
+
     # -- calls
 
     def start(
