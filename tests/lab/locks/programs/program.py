@@ -18,6 +18,7 @@ from tests.lab.locks.programs.channels import LocalChannel, RemoteChannel, Seat,
 from tests.lab.locks.programs.process import Process
 from tests.lab.locks.programs.reports import Reports
 from tests.lab.ring.simulator.host import SimNode
+from vsync.flows.dialer import Dialed
 from vsync.service import Credentials
 
 if TYPE_CHECKING:
@@ -100,14 +101,18 @@ class Program:
         granting = [door for door in listening if door.wants_clients() and door.gives_leases()]
         return [door.node for door in granting or listening] or list(self.world.cluster.nodes.values())
 
+    def _session(self) -> Dialed | None:
+        """Return the latest session of the client that uses its channels."""
+        return self.client._connection.session
+
     async def _connect(self) -> SimChannel:
         """Open a channel. While it only competes with an open session, that session stays the program's own."""
-        session = self.client._connection.session
+        session = self._session()
         if session is None or not isinstance(previous := session.channel, RemoteChannel) or not previous.is_open:
             return await self._open_channel()
 
         def return_to_previous(_: str = "") -> None:
-            if self.client._connection.session is session:
+            if self._session() is session:
                 self.channel, self.home = previous, previous.end.door.node
 
         try:

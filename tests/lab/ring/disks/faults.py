@@ -126,6 +126,16 @@ class Faults(Operator):
             self.name_members(rest[0], [each.id for each in rest if each.up])
         self._work()
 
+    def reform(self) -> None:
+        """Views change in the middle of calls, perhaps in quick succession."""
+        for _ in range(self.rng.randint(1, 4)):
+            self._busy()
+            for host in [each for each in self.hosts if each.up][:1]:
+                self.cluster.disturbed()
+                host.reform()
+            self.world.wait(self.rng.choice([0.003, 0.02, 0.1]))
+        self._work()
+
     def sicken(self) -> None:
         """Some disks become slow, hung or full."""
         self._busy()

@@ -92,16 +92,6 @@ class Episodes(Faults):
         host.resume()
         self._work()
 
-    def reform(self) -> None:
-        """Views change in the middle of calls, perhaps in quick succession."""
-        for _ in range(self.rng.randint(1, 4)):
-            self._busy()
-            for host in [each for each in self.hosts if each.up][:1]:
-                self.cluster.disturbed()
-                host.reform()
-            self.world.wait(self.rng.choice([0.003, 0.02, 0.1]))
-        self._work()
-
     def crowd(self) -> None:
         """A write or its answer is late, while so many others write that the nodes forget its writer."""
         world, writer = self.world, self._writer()

@@ -26,7 +26,7 @@ DICTIONARY, REPLICA = "dictionary", "replica"
 MB = "vsync.services.states.quotas.MB"  #: If it is tiny, states reach their limit.
 
 #: The simulated timers are shorter than the real ones.
-_SHORT = {
+SHORT = {
     "vsync.store.store.REPAIR_US": 50_000,
     "vsync.store.store.LISTEN_US": 400_000,
     "vsync.services.nodes.DISK_PATIENCE_US": 300_000,
@@ -84,7 +84,7 @@ class Plan(FaultPlan):
     budgets: Mapping[str, float] = field(default_factory=dict)
 
     def __str__(self) -> str:
-        tiny = {name.rpartition(".")[2]: value for name, value in self.budgets.items() if _SHORT.get(name) != value}
+        tiny = {name.rpartition(".")[2]: value for name, value in self.budgets.items() if SHORT.get(name) != value}
         return f"{super().__str__()}, {self.kinds}, {self.traits}, {tiny}"
 
 
@@ -106,4 +106,4 @@ def draw(seed: int) -> Plan:
         traits = (*(each for each in traits if each != "risky"), "backups")
     if "hoard" in episodes:  # only blocks take space, and no limit of states may come first
         tiny = {"vsync.services.states.catalog.TAIL_BYTES": 40} | {key: tiny[key] for key in tiny if key != MB}
-    return Plan(faults.options, episodes, faults.diskless, faults.upgrades, kinds, traits, _SHORT | tiny)
+    return Plan(faults.options, episodes, faults.diskless, faults.upgrades, kinds, traits, SHORT | tiny)

@@ -11,13 +11,10 @@ from typing import Any
 
 from tests.lab.locks.programs.process import Process
 from tests.lab.locks.programs.program import Program
+from tests.lab.locks.programs.replica_runtime import ReplicaRuntime
 from tests.lab.locks.swarm.overload.callers import TIMEOUT_S
-from tests.lab.locks.swarm.overload.scripts import SECOND
 from vsync.client.connection import Connection
-from vsync.client.inbox import Inbox
 from vsync.client.membership import Membership
-from vsync.ipc.reply import Signal
-from vsync.replicas.driver.environment import Event, Runtime
 from vsync.replicas.driver.flows import Driver
 from vsync.replicas.driver.steps import Options
 from vsync.replicas.entries import Entries
@@ -64,7 +61,7 @@ class Dictionary:
         entries, connection = Entries(), _Connection(await program._open_channel(), program.process)
         options = Options.of(self._name, Machine(entries.apply, entries.save, entries.load), None, False, 0, None)
         group = await connection.join(Membership, self._name, options.data, None)
-        driver = Driver(_Runtime(program), group, connection, options)
+        driver = Driver(ReplicaRuntime(program), group, connection, options)
         self._members[program] = driver, entries
         program.process.spawn(driver.run)
         await self._call(program, None, None)
@@ -104,39 +101,3 @@ class _Connection(Connection):
 
     def when_dropped(self, user: object, action: Callable[[Connection], None]) -> None:
         """The garbage collector must have no effect on a run."""
-
-
-class _Runtime(Runtime):
-    def __init__(self, program: Program) -> None:
-        self.open_replicas = set()
-        self._process, self._world = program.process, program.world
-        self._is_drained = False  # the last ``take`` has found no event, so no batch of messages is half read
-
-    def now(self) -> float:
-        return self._process.scheduler.now / SECOND
-
-    def new_name(self) -> bytes:
-        return b"%d" % self._world.new_number()
-
-    def log(self, level: int, text: str) -> None:
-        """The calls report whatever stops a member."""
-
-    def start(self, flow: Coroutine[Any, Any, Any]) -> None:
-        self._process.spawn(lambda: flow)
-
-    def call_soon(self, function: Callable[[], object]) -> None:
-        function()
-
-    async def wait(
-        self, ready: Callable[[], object], timeout: float | None, *signals: Signal,
-        on_cancel: Callable[[], None] | None = None,
-    ) -> bool:  # fmt: skip
-        """It waits a little longer, so that a deadline has passed in spite of rounding."""
-        return await self._process.wait(ready, None if timeout is None else timeout + 1 / SECOND, *signals)
-
-    async def take(self, inbox: Inbox, timeout: float | None) -> Event | None:
-        if self._is_drained:
-            await self.wait(inbox._has_events, timeout, inbox._arrived)
-        event = inbox._take(0)
-        self._is_drained = event is None
-        return event
