@@ -14,6 +14,8 @@ from tests.lab.locks import mutants as lock_mutants
 from tests.lab.locks.autopilot import Locks
 from tests.lab.locks.barriers import mutants as barrier_mutants
 from tests.lab.locks.barriers import seeds as barriers
+from tests.lab.locks.dictionary import mutants as dictionary_mutants
+from tests.lab.locks.dictionary import seeds as dictionary
 from tests.lab.locks.facts import mutants as fact_mutants
 from tests.lab.locks.facts import seeds as facts
 from tests.lab.locks.semaphores import mutants as semaphore_mutants
@@ -132,6 +134,8 @@ _ALL = (
         groups.options, groups.run_seed, gate=4, fresh=20, mutants=group_mutants.MUTANTS, is_strict=True),
     Simulator("states", "replicated states, under faults of nodes, disks and programs",
         states.draw, states.run_seed, gate=8, fresh=60, mutants=state_mutants.MUTANTS, is_strict=True),
+    Simulator("dictionary", "commits, guarded blocks and watches, beside lost locks and power cuts",
+        dictionary.draw, dictionary.run_seed, gate=8, fresh=60, mutants=dictionary_mutants.MUTANTS, is_strict=True),
     Simulator("autopilot", "hosts that found, join and leave a cluster with vsync up",
         autopilot.draw, _run_autopilot, gate=2, fresh=16, mutants=autopilot_mutants.MUTANTS, is_strict=True),
     Simulator("callers", "generated programs whose threads, tasks and greenlets share locks",
