@@ -19,7 +19,7 @@ def test_the_list_names_every_simulator(capsys):
     assert [line.split()[0] for line in capsys.readouterr().out.splitlines()] == list(SIMULATORS)
 
 
-@pytest.mark.parametrize("name", ["swarm", "facts", "groups", "states", "autopilot"])
+@pytest.mark.parametrize("name", ["swarm", "facts", "groups", "states", "dictionary", "autopilot"])
 @pytest.mark.long
 def test_a_seed_repeats_its_trace(name, capsys):
     lines = []

@@ -1,17 +1,9 @@
-"""The seeds for the dictionary break no rule, repeat exactly, and meet all that matters."""
+"""The seeds for the dictionary break no rule, and meet all that matters."""
 
 import pytest
 
 from tests.lab.locks.dictionary.plan import EPISODES, HOLDS, MISHAPS
-from tests.lab.locks.dictionary.seeds import run_seed
 from tests.sim.checks import meet_all
-
-
-def test_a_seed_repeats_exactly():
-    first, second = [], []
-    run_seed(2, first.append)
-    run_seed(2, second.append)
-    assert first == second
 
 
 @pytest.mark.long
