@@ -126,6 +126,6 @@ class Guard(DictFlows):
         text = (
             f"nothing was written to {self._replica.name!r}, because lock {name_text(name)!r} "
             f"(fence {first.fence}) no longer guards it: a later holder has entered its block, or the dictionary "
-            "was recovered"
+            "was recovered or has too many blocks"
         )
         return LockLost(text, name=name, fence=first.fence, reason=UNCLAIMED)
