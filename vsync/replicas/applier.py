@@ -121,7 +121,8 @@ class Applier:
             self.require(version)
             self.version = version
         results: list[Any] = []
-        raised, apply = [], partial(replay, self._apply) if self.old.add(index, writer, serial) else self._apply
+        is_old = not self.is_dictionary and self.old.add(index, writer, serial)  # only a program's ``apply`` asks
+        raised, apply = [], partial(replay, self._apply) if is_old else self._apply
         for write in writes:
             self.writes += 1
             try:

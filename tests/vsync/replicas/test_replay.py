@@ -4,7 +4,7 @@ import asyncio
 
 import vsync
 from tests.vsync.memory_nodes import WAIT
-from tests.vsync.replicas.programs import stateless
+from tests.vsync.replicas.programs import member_of, stateless
 
 EXPECTED = [(b"1", True), (b"2", True), (b"other", False), (b"own", False)]
 
@@ -62,3 +62,11 @@ def test_a_replica_that_a_replayed_write_opens_has_new_writes(nodes, name):
         writer.write(b"1", WAIT)
     asyncio.run(main())
     assert seen == [(b"new", False)]
+
+
+def test_only_an_open_replica_remembers_the_writers(nodes, name):
+    """A closed member is freed only by the garbage collector, so a program that opens often would keep growing."""
+    with vsync.ReplicatedDict(nodes[1], name) as shared, stateless(nodes[1], f"{name}/own") as replica:
+        shared["k"] = replica.write(b"a")
+        assert [len(member_of(each).applier.old._serials) for each in (shared, replica)] == [0, 1]
+    assert not member_of(replica).applier.old._serials

@@ -33,6 +33,7 @@ from vsync.replicas.importing import SnapshotPath, Source
 from vsync.replicas.link import Machine, member_data
 from vsync.replicas.member import Member
 from vsync.replicas.own_calls import Call
+from vsync.replicas.replay import OldBatches
 from vsync.types.views import MAX_MESSAGE
 
 MAX_WRITE = MAX_MESSAGE - 128  #: bytes; with the head of its batch it fits into a message
@@ -363,6 +364,7 @@ class Calls:
                 self.report_unconfirmed(f"it has stopped before its close(): {cause}")
         self.error = self.error or error
         self.member.current, self.member.upload, self.member.is_uploading = False, None, False
+        self.member.applier.old = OldBatches()  # megabytes, which would otherwise wait for the garbage collector
         self.succession.end()
         self.member.outbox.fail(self.member.outbox.calls(), self.error)
         self.stepped.notify()

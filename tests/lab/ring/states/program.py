@@ -97,7 +97,8 @@ class Program:
         *earlier, write = self.copy.numbers
         if not (is_imported := self.driver.calls.member.feed.is_loading):
             self._replays.has(self.generation, earlier)
-        self.judge(self._replays.applies, self, abs(write), is_replay(), is_imported)
+        if isinstance(self.copy, ListCopy):  # a dictionary has no ``apply`` of the program that could ask
+            self.judge(self._replays.applies, self, abs(write), is_replay(), is_imported)
         self.look()
 
     # -- its life
