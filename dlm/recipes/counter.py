@@ -59,6 +59,7 @@ class CounterBase(ProcessBound):
 
         async def step(session: Session) -> bytes:
             limit = Deadline(TRY_PATIENCE_S)  # for the disks
+            await session.wait_for_turn(self._key, FOREVER, limit)
             if _has_count(session):
                 reply = session.request("count", {"space": session.space, "name": self._key}, None, GRACE_S)
                 if "value" in (result := await session.answer(reply, self._key, limit, is_query=True)):
@@ -163,6 +164,7 @@ class CounterBase(ProcessBound):
 
     async def _count(self, session: Session, args: dict[str, Any], deadline: Deadline) -> Any:
         """Send one addition. Return the node's result, or ``OutcomeUnknown``. If it raises, nothing was added."""
+        await session.wait_for_turn(self._key, deadline)
         reply, wait_s = Reply(), None if deadline.timeout is None else deadline.patient().rest()
         try:
             session.counts.add(reply)  # before ``_has_count``, so that no other thread closes the session under it

@@ -218,6 +218,25 @@ class BaseSession:
         self.window.room -= len(records)
         return self.request(verb, args, None, reply_wait_s(deadline) if waits else 0)
 
+    async def wait_for_turn(self, name: bytes, deadline: Deadline, for_disks: Deadline | None = None) -> None:
+        """Wait in the window before a request that must not be sent twice. The caller then sends it itself.
+
+        A query passes ``for_disks``, and fails as in ``answer``.
+        """
+        if self.window.has_room():
+            self.window.room -= 1
+            return
+        self.check_open()
+        turn = Turn(self.space, deadline)
+        try:
+            self.window.add(turn)
+            if for_disks is not None:
+                await self.answer(turn, name, for_disks, is_query=True)
+            elif not await self.driver.wait(turn.done, turn.limit.rest(), turn):
+                raise self._unread(name, deadline, refusals.UNREAD)
+        finally:
+            self.window.withdraw(turn.key)
+
     def request_all(self, verb: str, requests: Sequence[tuple[Mapping[str, Any], Reply]]) -> None:
         """Send several requests together."""
         self.channel.request_all(SERVICE, verb, [(args, reply.settle) for args, reply in requests])
@@ -353,7 +372,8 @@ def reply_wait_s(deadline: Deadline) -> float:
 # In the connection they would delay the releases and renewals behind them, and would cost the node work after their
 # callers have given up. So a session sends only a *window* of them, and then asks the node for the size of the next
 # one. The node answers when it has read all that came before. A request that waits for a holder has been read, so
-# it does not count, however long its reply takes. A multi-lock counts for all its names.
+# it does not count, however long its reply takes. A multi-lock counts for all its names. The uses of counters
+# share the window (``Turn``).
 #
 # Only ``_step`` sends what waits here, in FIFO order. It runs in the janitor or the event loop. The program's
 # threads add and remove entries in single steps, and ``room`` may be off by a few, so nothing needs a mutex.
@@ -390,6 +410,8 @@ class Unsent(Reply):
     def __init__(self, verb: str, args: dict[str, Any], records: Sequence[Requester], deadline: Deadline) -> None:
         super().__init__()
         self.verb, self.args, self.records, self.sent = verb, args, records, Signal()
+        self.key = records[0].serial if records else -id(self)  #: the number of a lock is never negative
+        self.weight = len(records) or 1
         #: A short timeout limits the wait for a holder, not that for a turn. A try waits for as long as
         #: ``BaseSession.outcome`` lets a sent one remain unread.
         self.limit = Deadline(2 * GRACE_S) if deadline.timeout == 0 else deadline.patient()
@@ -423,12 +445,23 @@ class Unsent(Reply):
         return self.args
 
 
+class Turn(Unsent):
+    """A place in the window, which is settled instead of sent.
+
+    The window may send a request twice, and the node could not tell that from a second addition to a counter. The
+    caller's own request follows the next question, so the node may have two windows of them to read.
+    """
+
+    def __init__(self, space: str, deadline: Deadline) -> None:
+        super().__init__("", {"space": space}, (), deadline)
+
+
 class Window:
     """The new lock requests of one session."""
 
     def __init__(self, channel: Channel, driver: LockDriver, clock_us: Callable[[], int], service: str) -> None:
         self.room = FIRST_SIZE  #: so many may be sent directly, unless others wait
-        self.unsent: OrderedDict[int, Unsent] = OrderedDict()  #: by the number of their first lock, oldest first
+        self.unsent: OrderedDict[int, Unsent] = OrderedDict()  #: by ``Unsent.key``, oldest first
         self._channel, self._driver, self._clock_us, self._service = channel, driver, clock_us, service
         self._size = FIRST_SIZE
         # A program's own stand-in for a channel cannot count, and so gets no window.
@@ -450,7 +483,7 @@ class Window:
         """Let a request wait for its turn."""
         if not self._channel.local:
             encode([request.args])  # the caller must get that error
-        self.unsent[request.records[0].serial] = request
+        self.unsent[request.key] = request
         if (answer := self._answer) is None or answer.settled:  # read last; otherwise the answer wakes the window
             self._wake()
         return request
@@ -497,15 +530,18 @@ class Window:
                 # One builtin call, so that no exception finds the request in neither place.
                 self._batch.extend(map(self.unsent.popitem, [False]))
                 _, request = self._batch[-1]
-                has_rivals = len(self.unsent) * len(request.records) >= room - count
+                has_rivals = len(self.unsent) * request.weight >= room - count
                 if request.limit.over or (has_rivals and request.has_less_time_than(needed)):
                     request.is_passed_over = True
                 else:
                     request.is_sent = True
-                    count += len(request.records)
+                    count += request.weight
         return count
 
     def _send(self) -> None:
+        for _, request in self._batch:
+            if request.is_sent and isinstance(request, Turn):
+                request.take_reply(None, None)
         batch = [request for _, request in self._batch if request.is_sent and not request.settled]
         for verb, requests in itertools.groupby(batch, lambda each: each.verb):
             frames = [(each.final_args(), each.take_reply) for each in requests]

@@ -340,3 +340,51 @@ def test_a_repeated_request_takes_one_permit_and_counts_as_one_party():
     assert (crowd.count("lock"), permit.result.number, party.ended()) == (4, 0, False)
     assert crowd.stage.call(crowd.program, semaphore.try_acquire).number == 1
     assert [crowd.stage.call(crowd.program, barrier.wait), crowd.stage.result(party)] == [1, 0]
+
+
+@pytest.mark.parametrize("use", ["add", "value"])
+def test_uses_of_a_counter_wait_in_the_window(use):
+    crowd = Crowd(nodes=1)
+    crowd.node.pause()
+    counter = crowd.client.counter("c")
+    calls = [crowd.begin(counter.add if use == "add" else lambda: counter.value) for _ in range(3 * FIRST_SIZE)]
+    assert crowd.count("count") <= FIRST_SIZE
+    assert crowd.finish(calls) == [number * (use == "add") for number in range(1, len(calls) + 1)]
+
+
+@pytest.mark.parametrize(("timeout", "error"), [(1, dlm.LockTimeout), (0, dlm.NotConnected)])
+def test_an_addition_that_gets_no_turn_has_certainly_added_nothing(timeout, error):
+    crowd = Crowd(nodes=1)
+    calls, crowd.client._connection.patience = crowd.fill_window(), 0
+    late = crowd.begin(lambda: crowd.client.counter("c").add(timeout=timeout))
+    crowd.stage.until(late.ended)
+    assert type(late.result) is error
+    assert not crowd.client._latest_session.window.unsent
+    crowd.finish(calls)
+    assert not crowd.count("count")
+
+
+def test_unsent_additions_continue_in_the_next_session():
+    crowd = Crowd()
+    crowd.stage.call(crowd.program, crowd.own.release)
+    crowd.fill_window()
+    calls = [crowd.begin(crowd.client.counter("c").add) for _ in range(3)]
+    crowd.stage.crash(1)
+    crowd.stage.start(1)
+    assert sorted(crowd.finish(calls)) == [1, 2, 3]
+
+
+@pytest.mark.parametrize("stride", [23, pytest.param(1, marks=pytest.mark.long)])
+def test_an_exception_at_any_step_neither_loses_nor_repeats_an_addition(stride):
+    crowd, totals = Crowd(nodes=1), itertools.count(1)
+    add = crowd.client.counter("c").add
+    with Stepper() as stepper:
+        for step in itertools.count(1, stride):
+            calls, (first, *others) = queue_up(crowd, add, add)
+            where, _ = stepper.run(first, step)
+            for chore in others:
+                chore()
+            assert sorted(crowd.finish(calls)) == [next(totals), next(totals)], where
+            if where is None:
+                break
+    assert step > 100
