@@ -58,6 +58,8 @@ class Bus:
 class Port:
     """One node."""
 
+    cpus = 1.0
+
     def __init__(self, bus: Bus, me: Member) -> None:
         self.bus = bus
         self.me = me

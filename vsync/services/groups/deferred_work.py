@@ -6,6 +6,7 @@ their part of a view change.
 
 from __future__ import annotations
 
+import math
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator
 
@@ -19,10 +20,14 @@ Job = Callable[[str], Iterator[int]]
 
 
 class Backlog:
-    """Runs the jobs of each group in the order in which they were added."""
+    """Runs the jobs of each group in the order in which they were added.
 
-    def __init__(self) -> None:
-        self.portion = PORTION
+    A portion shrinks with ``cpus``, which returns ``Host.cpus``. A whole one could take several periods of a small
+    CPU quota, and the node would miss roll calls meanwhile.
+    """
+
+    def __init__(self, cpus: Callable[[], float] = lambda: 1.0) -> None:
+        self.portion, self._cpus = PORTION, cpus
         self.pause = PAUSE_US
         self.due: int | None = None  #: when ``fire`` has something to do
         self.queues: dict[str, list[tuple[Job, int]]] = {}  #: jobs with their bytes; no queue is empty
@@ -40,7 +45,7 @@ class Backlog:
         """
         hurries = hurries or group not in self.queues
         if now != self._now:
-            self._now, self._credit = now, self.portion
+            self._now, self._credit = now, math.ceil(self.portion * self._cpus())
         if not self.queues and self._credit > 0 and self._run(group, job(group)):
             return
         size += JOB_BYTES
@@ -61,14 +66,14 @@ class Backlog:
             else:
                 queues[group], later[group] = [entry], None
         if now != self._now:
-            self._now, self._credit = now, self.portion
+            self._now, self._credit = now, math.ceil(self.portion * self._cpus())
         self._serve(later)
         self._plan(now)
 
     def fire(self, now: int) -> None:
         """Do the next portion. Sweeps get half of it, so that they end however busy other groups are."""
         for line in (self._soon, self._later):
-            self._credit = (self.portion + 1) // 2
+            self._credit = math.ceil(self.portion * self._cpus() / 2)
             self._serve(line)
         self.due = None
         self._plan(now)

@@ -69,7 +69,7 @@ class Followers:
 
     def __init__(self, host: Host) -> None:
         self.by_name: dict[str, _Audience] = {}
-        self.backlog = Backlog()
+        self.backlog = Backlog(lambda: host.cpus)
         self.backlog.portion = (self.backlog.portion + 1) // 2  # the same turn may have a portion of the groups
         self._host, self._has_rested = host, False
         self._unanswered: dict[str, dict[int, list[int]]] = {}  # by name and session

@@ -90,6 +90,18 @@ def test_members_ask_for_a_plan_if_another_node_writes_faster_than_theirs_can_pu
         assert (any(earlier), last, len(earlier) < 5) == (False, True, True)
 
 
+@pytest.mark.parametrize("service", ["group", "states"])
+def test_a_portion_shrinks_with_the_cpu_limit(cores, service):
+    core, done = cores.cores[2], []
+    backlog = core.groups.backlog if service == "group" else core.states._followers.backlog
+    core.cpus = 0.1
+    backlog.add("g", lambda _: (done.append(unit) or 1 for unit in range(backlog.portion)), core.now + 1)
+    assert 0 < len(done) <= backlog.portion // 10
+    done.clear()
+    backlog.fire(core.now + 2)
+    assert 0 < len(done) <= backlog.portion // 10
+
+
 def test_a_write_is_charged_by_its_bytes_and_members(cores):
     def work(name, data):
         core, client = cores.cores[1], cores.open(1)
