@@ -236,3 +236,15 @@ def test_a_node_on_probation_does_not_return_with_the_other_node_of_its_ring(fla
     assert sick(cluster[3])[flapping]["failures"] == 2
     until_primary(cluster, [1, 2, 3, 4, 5], 7)
     assert stayed_together(cluster, healthy)
+
+
+def test_one_outage_does_not_shorten_the_budget_of_a_node_that_returns():
+    cluster = running(3)
+    flap(cluster, 3)
+    view = cluster[1].view.id
+    for _ in range(4):  # it catches up on a slow CPU
+        cluster[3].pause()
+        cluster.advance(0.5)
+        cluster[3].resume()
+        cluster.advance(0.2)
+    assert (primary(cluster), cluster[1].view.id) == (ALL, view)

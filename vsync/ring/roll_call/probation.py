@@ -57,6 +57,8 @@ def _note_failure(e: EngineState, node: int, points: int, symptom: Symptom) -> N
     if standing.is_kept_out:  # its attempt to return has failed
         points, symptom = max(points, VIEW_CHANGE_POINTS), symptom if points else standing.symptom
     standing.is_kept_out, standing.symptom, standing.failed_at = True, symptom, e.now
+    if symptom is Symptom.SILENT and not standing.failures:
+        time_budget.excuse_outage(e, node)
     standing.failures += 1
     standing.points += points
     # If most hosts fail about as often, they are all overloaded, and none of them is to blame.

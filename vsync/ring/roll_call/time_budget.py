@@ -185,6 +185,15 @@ def charge(e: EngineState, own_pause: int) -> None:
                 _add_debt(e, node, pace.interval)
 
 
+def excuse_outage(e: EngineState, node: int) -> None:
+    """A node was failed for its first silence. Cancel its debt, unless that was the reason.
+
+    One outage says nothing about the host, but would leave it only half a budget when it has to catch up.
+    """
+    if _debt(e, node) < e.timing.token:
+        e.roll.standings[node].debt_ends = 0
+
+
 def overdue(e: EngineState) -> set[Member]:
     """Return the nodes to fail now."""
     members = _nodes(majority(e)) if e.roll.attendances and not e.roll.excused else set()
