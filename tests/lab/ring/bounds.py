@@ -119,7 +119,8 @@ def check_buffers(node: int, core: Any) -> None:
             ("FORWARD frames", len(state.received), forwarding.PACKETS_PER_REST),
             ("bytes of forwarded messages", sum(map(len, state.under_way)), engine.config.packet_bytes),
         ]
-        latest_end = max(engine.now, engine.ring.last_accepted + engine.timing.hold)
+        # A timer that is due holds nothing. ``engine.now`` may be older than the input that has set it.
+        latest_end = max(engine.now, getattr(core, "now", 0), engine.ring.last_accepted + engine.timing.hold)
         if state.numbered and engine.timers.get(HOLD_TIMER, 0) > latest_end:
             raise Violation("EVS-E28", f"node {node} holds the token for longer than its hold time")
     for what, size, limit in sizes:
