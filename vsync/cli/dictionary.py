@@ -6,7 +6,7 @@ import contextlib
 import json
 import re
 import sys
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import chain
 from typing import Any, BinaryIO
 
@@ -18,6 +18,7 @@ from vsync.cli.states import WAIT_S, connected
 from vsync.client.client import Client
 from vsync.errors import MessageTooLarge
 from vsync.helpers.json_output import SCHEMA
+from vsync.helpers.shapes import fits
 from vsync.helpers.text import quoted
 from vsync.helpers.text_table import say
 from vsync.replicas import writes
@@ -29,6 +30,7 @@ from vsync.replicas.values import MISSING, Key, pack
 from vsync.services.states.kinds import DICTIONARY, REPLICA
 
 _Command = Callable[..., Any]
+_ROW = dict.fromkeys(("key", "value"), lambda _: True)  # the shape of an entry in ``ls --json``
 
 _json_key = click.option("--json-key", is_flag=True, help='KEY or PREFIX is JSON, such as 7 or {"$bytes": "00ff"}.')
 _expect = click.option("--expect", metavar="VALUE", help="Change nothing unless the key has this JSON value.")
@@ -161,8 +163,11 @@ def set_(
 ) -> int:  # fmt: skip
     """Set KEY in the dictionary NAME to VALUE, which is JSON.
 
-    With --file, all keys are set atomically, and other keys stay. The exit code is 1 if a condition fails.
+    With --file, all keys are set atomically, and other keys stay. The file may also be the output of "ls --json".
+    The exit code is 1 if a condition fails.
     """
+    if create and expect is not None:
+        raise click.UsageError("a new dictionary has no value to expect; omit --create, or use --if-absent")
     has_condition = expect is not None or if_absent
     if file is not None and key is None and not has_condition:
         new = _object_in(file)
@@ -244,9 +249,16 @@ def _value(text: str, hint: str) -> Any:
 
 def _key(text: str, is_json: bool) -> Key:
     key: Key = _value(text, "KEY") if is_json else text
-    with _storing("KEY"):
-        writes.change(key, None)
+    _check_keys([key], "KEY")
     return key
+
+
+def _check_keys(keys: Iterable[Key], hint: str) -> None:
+    with _storing(hint):
+        for key in keys:
+            if isinstance(key, bool):  # Python would take it for 0 or 1
+                raise TypeError("a key must be text, bytes or an integer, not true or false")
+            writes.change(key, None)
 
 
 def _prefix(text: str | None, is_json: bool) -> str | bytes | None:
@@ -262,7 +274,10 @@ def _object_in(file: BinaryIO) -> dict[Key, Any]:
         raise click.BadParameter(f"{file.name} cannot be read as JSON: {error}", param_hint="--file") from None
     if not isinstance(content, dict):
         raise click.BadParameter(f'{file.name} must have an object, such as {{"key": 1}}', param_hint="--file")
-    return content
+    is_listing = content.keys() == {"v", "entries"} and fits(content["entries"], [_ROW])
+    pairs = [(row["key"], row["value"]) for row in content["entries"]] if is_listing else list(content.items())
+    _check_keys([key for key, _ in pairs], "--file")
+    return dict(pairs)
 
 
 @contextlib.contextmanager

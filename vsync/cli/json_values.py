@@ -36,9 +36,15 @@ def to_json(value: Any) -> Any:
 def from_json(data: str | bytes) -> Any:
     """Reverse ``to_json`` and ``json.dumps``. Raises ``ValueError``."""
     try:
-        return json.loads(data, object_hook=_untagged)
+        return json.loads(data, object_hook=_untagged, parse_float=_finite, parse_constant=_finite)
     except RecursionError:
         raise ValueError("it is nested too deeply") from None
+
+
+def _finite(text: str) -> float:
+    if not math.isfinite(number := float(text)):
+        raise ValueError(f"{text[:30]} is not a finite number")
+    return number
 
 
 def _is_tagged(value: dict[Any, Any]) -> bool:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from vsync.cli.options import daemon_options, output_file, print_json
+from vsync.cli.options import EXIT_ERROR, EXIT_NOT_PRIMARY, daemon_options, output_file, print_json
 from vsync.client.client import Client, connect
 from vsync.helpers.accounts import user_and_group
 from vsync.helpers.files import replace_file
@@ -32,7 +32,9 @@ def connected(url: str | None) -> Iterator[Client]:
         try:
             yield client
         except TimeoutError as error:
-            raise click.ClickException(str(error)) from None
+            failure = click.ClickException(str(error))
+            failure.exit_code = EXIT_NOT_PRIMARY if str(error).endswith("has no quorum") else EXIT_ERROR
+            raise failure from None
 
 
 @click.group()

@@ -226,6 +226,7 @@ class Import:
         self, follower: Follower, name: str, kind: str, save_replaced: Callable[[Export], None] | None
     ) -> None:
         self._follower, self._name, self._save_replaced = follower, name, save_replaced
+        self._kind = kind
         self._upload = upload_id(REPLACING + os.urandom(4), kind)
 
     def follow(self) -> Answer:
@@ -234,6 +235,10 @@ class Import:
         if answer["exists"] and self._save_replaced is None:
             remedy = "add --replace, which first saves it to a file, or choose another name"
             raise RequestFailed("exists", f"the state {self._name!r} exists; {remedy}")
+        kind = kind_of(answer["checkpoint"]["id"]) if answer["exists"] else UNKNOWN
+        if UNKNOWN not in (kind, self._kind) and kind != self._kind:  # its programs would stop
+            text = f"the state {self._name!r} is a {kind}, but the file has a {self._kind}; choose another name"
+            raise RequestFailed("wrong_kind", text)
         return answer
 
     def run(

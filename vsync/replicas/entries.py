@@ -37,6 +37,7 @@ from vsync.replicas.values import (
     unpack_all,
 )
 
+ATTEMPTS = 3  #: of a reader with the index, before it sorts a copy of its own
 EDIT_S = 0.0001  #: for which a reader lets the replica's thread continue with the index
 
 
@@ -87,13 +88,15 @@ class Entries:
     def _select(self, prefix: Prefix) -> dict[Key, Packed]:
         if prefix is None:
             return self._packed.copy()
-        while True:
+        for _ in range(ATTEMPTS):
             edits = self._edits
             keys = self._index.starting_with(prefix)
             found = dict(zip(keys, map(self._packed.get, keys), strict=True))  # one step, like a write
             if edits == self._edits and edits % 2 == 0:
                 return found
             time.sleep(EDIT_S)
+        whole = self._packed.copy()  # with many matches, each attempt takes long enough to meet a write
+        return {key: whole[key] for key in KeyIndex(whole).starting_with(prefix)}
 
     def __contains__(self, key: Key) -> bool:
         return checked_key(key) in self._packed
@@ -170,15 +173,15 @@ class Entries:
         packed = self._packed
         old = dict(zip(new, map(packed.get, new), strict=True))
         deleted = [key for key, value in new.items() if value is None]
-        self._edits += 1
+        come_or_go = [key for key, value in new.items() if (value is None) != (old[key] is None)]
+        self._edits += bool(come_or_go)
         try:
             # The builtins call each other, so no other thread and no signal handler runs between these changes.
             deque(chain(map(packed.update, [new]), map(packed.pop, deleted)), maxlen=0)
-            for key, before in old.items():
-                if (before is None) != (new[key] is None):
-                    self._index.add(key) if before is None else self._index.remove(key)
+            for key in come_or_go:
+                self._index.add(key) if old[key] is None else self._index.remove(key)
         finally:
-            self._edits += 1
+            self._edits += bool(come_or_go)
         self._announce(old, new)
 
     def _clear(self, prefix: str | bytes) -> None:

@@ -11,7 +11,7 @@ from vsync.flows.server_exit import reader_timeout
 from vsync.ipc.reply import Reply
 from vsync.replicas.base import BaseReplica
 from vsync.replicas.entries import Entries
-from vsync.replicas.subscriptions import Subscription
+from vsync.replicas.subscriptions import Subscription, Values
 from vsync.replicas.values import Key, Prefix, unpack_all
 
 
@@ -21,6 +21,7 @@ class BaseWatch:
     def __init__(self, dictionary: object, replica: BaseReplica, entries: Entries, prefix: Prefix) -> None:
         self._dictionary, self._replica, self._entries = dictionary, replica, entries
         self._subscription = Subscription(prefix)
+        self._taken: Values | None = None  # until it is unpacked, because an interrupt may strike meanwhile
 
     def close(self) -> None:
         """End the loop over this watch. Any thread may call this method, and calling it again has no effect."""
@@ -33,8 +34,10 @@ class BaseWatch:
         subscription, driver = self._subscription, self._replica._driver
         self._replica._check_caller()
         while not subscription.is_cancelled:
-            if (batch := subscription.take()) is not None:
-                return unpack_all(batch)
+            self._taken = subscription.take() if self._taken is None else self._taken
+            if self._taken is not None:
+                batch, self._taken = unpack_all(self._taken), None
+                return batch
             if driver.calls.has_ended_on_purpose:
                 break
             if self._needs_read():

@@ -14,7 +14,11 @@ if TYPE_CHECKING:
 
 
 class AsyncGuardedDict(Guard, async_dictionary.AsyncDictCalls, ForTasks):
-    """The asyncio version of :class:`~dlm.GuardedDict`. Enter it with ``async with``."""
+    """The asyncio version of :class:`~dlm.GuardedDict`. Enter it with ``async with``.
+
+    A write that is cancelled may still be applied, but never after a later holder has entered its block. That
+    includes the cancellation by ``cancel_on_lost``, which the program sees as :exc:`~dlm.LockLost`.
+    """
 
     async def __aenter__(self) -> Self:
         await self._enter()

@@ -16,7 +16,8 @@ from tests.timers import timers
 from tests.vsync.cli.nodes import CONFIG
 from tests.vsync.memory_nodes import WAIT
 from tests.vsync.replicas.programs import Log
-from vsync.cli import run
+from tests.waiting import until
+from vsync.cli import dictionary, run
 from vsync.replicas import member
 from vsync.transport.in_memory import MemoryHub
 
@@ -102,6 +103,32 @@ def test_what_is_printed_is_unambiguous_and_can_be_given_back(shop, command):
     assert command("dict", "ls", "other")[1].splitlines() == lines
 
 
+def test_a_listing_can_be_loaded(shop, command, tmp_path):
+    shop.update({7: b"a", b"7": {1: 2}})
+    (tmp_path / "f").write_text(command("dict", "ls", "shop", "--json")[1])
+    assert command("dict", "set", "other", "--create", "--file", str(tmp_path / "f"))[0] == 0
+    assert command("dict", "ls", "other")[1] == command("dict", "ls", "shop")[1]
+
+
+def test_an_import_does_not_replace_a_dictionary_by_a_replica(node, shop, command, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    with Log().open(node, "other") as replica:
+        replica.write(b"a")
+    assert command("states", "export", "other", "f")[0] == 0
+    code, _, error = command("states", "import", "f", "--name", "shop", "--replace")
+    assert (code, "is a dictionary" in error, shop["db/port"]) == (1, True, 5432)
+
+
+def test_without_a_quorum_the_exit_code_is_3(command, monkeypatch):
+    monkeypatch.setattr(dictionary, "WAIT_S", 0.01)
+    with tempfile.TemporaryDirectory(prefix="vsync-") as path:
+        options = {"services": [], "socket": Path(path, "socket")}
+        with vsync.Node(
+            config=replace(CONFIG, timing=timers(keep=0)), transport=MemoryHub().transport(1), **options
+        ):
+            until(lambda: command("dict", "ls", "shop", "--url", f"{path}/socket")[0] == 3, "the exit code", WAIT)
+
+
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 def test_a_file_as_editors_save_it(shop, command, tmp_path, encoding):
     (file := tmp_path / "a b.json").write_bytes('{\r\n"db/host": "é",\r\n"x": {"a": 1}}\r\n'.encode(encoding))
@@ -112,12 +139,14 @@ def test_a_file_as_editors_save_it(shop, command, tmp_path, encoding):
 BAD_FILES = {
     "empty": b"", "list": b"[1]", "comma": b'{"a": 1,}', "latin": b'{"a": "\xe9"}', "deep": b"[" * 100_000,
     "number": b'{"a": 1, "b": 99999999999999999999}', "surrogate": b'{"a": 1, "\\ud800": 2}',
+    "huge": b'{"a": 1e999}', "nan": b'{"a": NaN}', "boolean": b'{"$map": [[true, 1]]}',
     "tag": b'{"a": {"$bytes": "xy"}}', "large": b'{"a": 1, "b": "%s"}' % (b"x" * (1 << 20)),
 }  # fmt: skip
 BAD_WORDS = [
     ("set", "k", "text"), ("set", "k", ""), ("set", "k"), ("set", "k", "1", "--expect", "x"),
     ("set", "k", "1", "--expect", "1", "--if-absent"), ("set", "--json-key", "[1]", "1"), ("set", "--forse", "1"),
     ("set", "\udcff", "1"), ("set", "--file", "/no/such/file"), ("delete", "--prefix", ""),
+    ("set", "--json-key", "true", "1"), ("set", "k", "1", "--expect", "1"),
     ("delete", "--prefix", "d", "--expect", "1"), ("delete", "--prefix", "--json-key", "7"),
 ]  # fmt: skip
 

@@ -87,3 +87,15 @@ def test_a_reader_never_sees_a_key_in_the_middle_of_its_move(monkeypatch):
     entries.apply(writes.changes({"task/1": MISSING, "task/2": 1}, 99))
     reader.join()
     assert seen == [{"task/2": 1}]
+
+
+def test_a_reader_finishes_although_each_of_its_attempts_meets_a_write():
+    def starting_with(prefix):
+        assert len(entries) < 10, "the reader keeps trying"
+        entries.apply(writes.change(f"task/{9 - len(entries)}", 1))
+        return KeyIndex.starting_with(entries._index, prefix)
+
+    entries = Entries()
+    entries.apply(writes.changes({b"task/": 1, 7: 1, "other": 1}, 99))
+    entries._index.starting_with = starting_with
+    assert list(entries.keys("task/")) == sorted(entries.keys() - {b"task/", 7, "other"})

@@ -13,6 +13,7 @@ from tests.vsync.memory_nodes import WAIT
 from tests.waiting import until
 from vsync import MISSING, ReplicatedDict
 from vsync.cli import run
+from vsync.replicas import watches
 from vsync.transport.in_memory import MemoryHub
 
 
@@ -77,6 +78,21 @@ def test_another_thread_ends_the_loop(nodes, name, how):
         waiting(watch)
         {"watch": watch, "dictionary": shared, "client": client}[how].close()
         assert rest.result(WAIT) == list(watch) == []
+
+
+def test_an_interrupt_during_the_unpacking_loses_no_batch(nodes, name, monkeypatch):
+    def interrupt(_):
+        raise KeyboardInterrupt
+
+    with ReplicatedDict(nodes[1], name) as shared, shared.watch() as watch:
+        next(watch)
+        shared["a"] = 1
+        with monkeypatch.context() as patch, pytest.raises(KeyboardInterrupt):
+            patch.setattr(watches, "unpack_all", interrupt)
+            next(watch)
+        shared["b"] = 2
+        assert next(watch) == {"a": 1}
+        assert next(watch) == {"b": 2}
 
 
 def test_a_dropped_watch_collects_nothing(nodes, name):
