@@ -35,12 +35,16 @@ LOW_ROOM = 32 << 20
 #: What such a disk reports. Members compare the text, so a node of 0.7.0, which has another one, counts as full.
 SHORT = f"only removals fit: less than {size_text(RESERVE_BYTES + LOW_ROOM)} are free"
 FULL = f"at most {size_text(LAST_BYTES)} are free"
+#: A node that catches up may not use its reserve, so it cannot confirm even a removal.
+BEHIND = f"it has yet to catch up, and less than {size_text(RESERVE_BYTES + LOW_ROOM)} are free"
 _RAISE = f"raise the limit with vsync config set {STATES_PREFIX}"
 
 
-def shortage(room: int) -> str:
+def shortage(room: int, lacks_blocks: bool) -> str:
     """Return what a disk with this much room beyond its reserve tells the members."""
-    return "" if room >= LOW_ROOM else SHORT if room + RESERVE_BYTES > LAST_BYTES else FULL
+    if room >= LOW_ROOM:
+        return ""
+    return FULL if room + RESERVE_BYTES <= LAST_BYTES else BEHIND if lacks_blocks else SHORT
 
 
 class Quotas:

@@ -40,7 +40,10 @@ def leave_free(node, monkeypatch):
     def leave_free(free):
         room = min(free - RESERVE_BYTES, PLENTY)
         monkeypatch.setattr(store_file.StoreFile, "_measure", lambda file, db: file.on_room(room, ()))
-        until(lambda: node.status()["services"]["states"]["shortage"] == quotas.shortage(room), "the measurement")
+        until(
+            lambda: node.status()["services"]["states"]["shortage"] == quotas.shortage(room, False),
+            "the measurement",
+        )
 
     yield leave_free
     leave_free(1 << 40)
