@@ -40,6 +40,22 @@ class Step(NamedTuple):
     lost: str = ""  #: the text of ``StateLost``
 
 
+class Acceptance:
+    """One call of ``resume``. It accepts only the first loss that it meets.
+
+    While its program is stalled or disconnected, others may write to the resumed state, and lose those writes too.
+    """
+
+    def __init__(self) -> None:
+        self._loss: int | None = None
+
+    def covers(self, answer: Answer) -> bool:
+        """True if it accepts the loss in this answer."""
+        loss: int = answer.get("whole_since", 0)  # a node of 0.7.0 does not tell it
+        self._loss = loss if self._loss is None else self._loss
+        return loss == self._loss
+
+
 def stored_reach(answer: Answer) -> Reach:
     """Return how far the nodes' copy reaches. Every other copy reaches further than a missing one."""
     return (tuple(answer["generation"]), answer["index"]) if answer["exists"] else (NOWHERE, 0)

@@ -18,7 +18,7 @@ from vsync.replicas import origin
 from vsync.replicas.driver.flows import Driver
 from vsync.replicas.entries import Entries
 from vsync.runtime.storage.reserve import Reserve
-from vsync.services.states import limits, service
+from vsync.services.states import limits, quotas, service
 from vsync.services.states.catalog import LIMITS, Catalog
 from vsync.services.states.log import Log
 from vsync.services.states.own_copy import OwnCopy
@@ -208,6 +208,51 @@ def test_a_member_keeps_its_copy_if_another_program_creates_the_lost_state_again
     deletion = world.command(a, "delete")
     assert world.wait(10, lambda: deletion.outcome == "ok")
     assert (result(world, member, "resume"), member.copy.numbers) == ("ok", seen)
+
+
+@fails_with(reverted(origin.Acceptance.covers, "loss == self._loss", "True"))
+def test_a_resume_that_is_held_up_does_not_accept_a_further_loss(begin):
+    def lose_most_copies():
+        for host in operator.hosts:
+            host.crash()
+        for host in (a, b):
+            host.lose_copies()
+        operator.guarantee.copy_lost()
+        operator.start(operator.hosts)
+
+    operator, a, b, c = begin()
+    world, name = operator.world, "dictionary-0"
+    member = world.program_at(c, is_new=True)
+    assert result(world, member, "write") == "ok"
+    world.wait(1, world.have_disks_all_rows)
+    lose_most_copies()
+    assert result(world, member, "read") == "StateLost"
+    resume = world.call(member, "resume")
+    assert world.wait(10, lambda: not c.core.states.log.catalog.why_lost(name))
+    member.stalled_until = world.cluster.scheduler.now + 3 * TIMING.lease
+    assert outcome(operator, a, "write") == "ok"
+    lose_most_copies()
+    assert world.wait(10, lambda: resume.outcome)
+    assert (resume.outcome, outcome(operator, a, "read")) == ("StateLost", "StateLost")
+
+
+@fails_with(reverted(quotas.shortage, "BEHIND if lacks_blocks else SHORT", "SHORT"))
+def test_a_node_that_has_no_room_to_catch_up_does_not_count_for_removals(begin):
+    """Otherwise a removal or a checkpoint would be admitted, and would wait forever."""
+    one_by_one = {"vsync.services.states.log.FETCHED_BYTES": 1, "vsync.services.states.transfer.AT_ONCE": 1}
+    operator, a, b, c = begin(BLOCKS | one_by_one)
+    world, store = operator.world, a.core.stores["states"]
+    c.crash()
+    assert {outcome(operator, a, "write") for _ in range(4)} == {"ok"}
+    for host, room in (a, -RESERVE_BYTES // 2), (b, -RESERVE_BYTES), (c, -RESERVE_BYTES // 2):
+        world.set_room(host, room)
+    operator.start([c])
+    assert world.wait(10, lambda: c.core.states.log.is_current and c.core.states.log.copy.blocks.missing)
+    world.wait(1)
+    assert "n3 (it has yet to catch up" in store.trouble(quotas.SHORT)
+    world.set_room(c, RESERVE_BYTES // 4)
+    assert world.wait(10, lambda: not store.trouble(quotas.SHORT))
+    assert c.core.stores["states"].shortage == quotas.SHORT
 
 
 def command(world, host, verb):

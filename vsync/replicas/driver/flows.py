@@ -20,6 +20,7 @@ from vsync.ipc.reply import Reply, Signal
 from vsync.replicas.driver.environment import Runtime
 from vsync.replicas.driver.steps import Calls, Options, failure_text
 from vsync.replicas.driver.succession import WAIT_S
+from vsync.replicas.origin import Acceptance
 from vsync.replicas.own_calls import Call, are_over
 from vsync.replicas.replay import forget_inherited_replay
 
@@ -160,12 +161,12 @@ class Driver:
 
     async def resume(self, timeout: float | None) -> Reply:
         """As a read, but continue from the best copy if the state is lost."""
-        member, token = self.calls.member, object()
-        member.resuming.add(token)
+        member, acceptance = self.calls.member, Acceptance()
+        member.resuming.add(acceptance)
         try:
             return await self.call(None, timeout)
         finally:
-            member.resuming.discard(token)
+            member.resuming.discard(acceptance)
 
     async def await_state(self, is_loaded: Callable[[], bool]) -> None:
         """Wait until the copy is loaded, unless the cluster is unavailable. Later calls raise any error."""
