@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from vsync.cli.options import EXIT_ERROR, EXIT_NOT_PRIMARY, daemon_options, output_file, print_json
+from vsync.cli.options import EXIT_NOT_PRIMARY, daemon_options, output_file, print_json
 from vsync.client.client import Client, connect
 from vsync.helpers.accounts import user_and_group
 from vsync.helpers.files import replace_file
@@ -25,6 +25,10 @@ if TYPE_CHECKING:
 WAIT_S = 10.0  #: for each request
 
 
+class _NoQuorum(click.ClickException):
+    exit_code = EXIT_NOT_PRIMARY
+
+
 @contextlib.contextmanager
 def connected(url: str | None) -> Iterator[Client]:
     """Yield a client. A timeout in the block names its obstacle, which is rarely the daemon."""
@@ -32,9 +36,8 @@ def connected(url: str | None) -> Iterator[Client]:
         try:
             yield client
         except TimeoutError as error:
-            failure = click.ClickException(str(error))
-            failure.exit_code = EXIT_NOT_PRIMARY if str(error).endswith("has no quorum") else EXIT_ERROR
-            raise failure from None
+            kind = _NoQuorum if str(error).endswith("has no quorum") else click.ClickException
+            raise kind(str(error)) from None
 
 
 @click.group()
