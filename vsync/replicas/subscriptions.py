@@ -73,12 +73,10 @@ class Subscriptions:
     def begin(self, subscription: Subscription, entries: dict[Key, Packed]) -> None:
         """Give a subscription the present entries as its first batch, and all further changes."""
         self._remove_cancelled()
-        subscription.has_begun, prefix = (
-            True,
-            subscription.prefix,
-        )  # first, so this or ``cancel`` sees the other
+        subscription.has_begun = True  # first, so this or ``cancel`` sees the other
         if subscription.is_cancelled:
             return
+        prefix = subscription.prefix
         if prefix is not None and prefix not in self.by_prefix:
             self._lengths[len(prefix)] += 1
         self.by_prefix.setdefault(prefix, {})[subscription] = None

@@ -95,6 +95,7 @@ EXTRA_LOADS = {
     "watch-10": _watched("watch_as_members", 10),
     "watch-100": _watched("watch_as_members", 100, length=3),
     "watch-shared-100": _watched("watch_one_copy", 100, length=3),
+    "watch-programs-100": _watched("watch_as_members", 1, length=3)._replace(programs=101, is_everywhere=True),
     "dict-prefix-100000": _among_keys(100_000),
     "large-16k": _of_dictionary(Load("write", (16 << 10, 256), length=3)),
     "large-256k": _of_dictionary(Load("write", (256 << 10, 16), length=3)),

@@ -1,4 +1,4 @@
-"""Tells a writer that all members of another program have seen its change, without using the measured system."""
+"""Tells a writer that all members in other programs have seen its change, without using the measured system."""
 
 from __future__ import annotations
 
@@ -15,6 +15,7 @@ class Receipts:
     def __init__(self, caller: Caller, members: int) -> None:
         self._address = f"\0vsync-bench-{os.getppid()}-{caller.name}"
         self._members, self._seen = members, itertools.count(1)
+        self._programs = caller.turn.load.programs - 1 if caller.turn.load.is_everywhere else 1
         self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
         self._socket.settimeout(WAIT_S)
 
@@ -24,10 +25,11 @@ class Receipts:
 
     def wait(self) -> None:
         """Wait until all members have seen one more change. It blocks an event loop, which has no other caller."""
-        self._socket.recv(1)
+        for _ in range(self._programs):
+            self._socket.recv(1)
 
     def note_change(self) -> None:
-        """Count one change at one member. The last member sends the receipt."""
+        """Count one change at one member. The last member of a program sends the receipt."""
         if next(self._seen) % self._members == 0:
             self._socket.sendto(b"", self._address)
 
