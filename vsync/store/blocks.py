@@ -15,6 +15,7 @@ import zlib
 from collections import OrderedDict
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass
+from itertools import chain
 
 CACHE_BYTES = 8 << 20  #: Readers usually want the newest blocks, also while the disk hangs.
 RESERVE_BYTES = 64 << 20  #: of the disk that blocks leave free, for the files that locks need
@@ -153,10 +154,7 @@ class Blocks:
         if not (self.unwritten or self._unneeded or self._superseded or self.absent):
             return {}
         unneeded = self._unneeded | self._superseded if is_named else self._unneeded
-        room = self.room
-        if only_removals and not self.missing:  # a write takes its size twice: in SQLite's log, and in the database
-            room = max(room, (room + RESERVE_BYTES - LAST_BYTES) // 2)
-        if (excess := self.unwritten_bytes - max(room, 0)) > 0 and excess > sum(map(size_of, unneeded)):
+        if not self._has_room(only_removals and not self.missing, unneeded):
             return None
         is_stored = is_named or self._is_stored
         self._mended = {key for key in self.absent if key in self.unwritten or not is_stored(key)}
@@ -167,6 +165,18 @@ class Blocks:
             self._cached_bytes -= len(self._cache.pop(key))
         self._writing, self.unwritten, self.unwritten_bytes = self.unwritten, {}, 0
         return {**unneeded, **self._writing}
+
+    @property
+    def is_behind(self) -> bool:
+        """True if even the reserve does not let this disk confirm a removal, because earlier blocks come first."""
+        return bool(self.missing) or not self._has_room(True, chain(self._unneeded, self._superseded))
+
+    def _has_room(self, uses_reserve: bool, unneeded: Iterable[bytes]) -> bool:
+        room = self.room
+        if uses_reserve:  # a write takes its size twice: in SQLite's log, and in the database
+            room = max(room, (room + RESERVE_BYTES - LAST_BYTES) // 2)
+        excess = self.unwritten_bytes - max(room, 0)
+        return excess <= 0 or excess <= sum(map(size_of, unneeded))
 
     def written(self) -> None:
         """The last write has finished."""

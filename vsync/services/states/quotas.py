@@ -35,16 +35,16 @@ LOW_ROOM = 32 << 20
 #: What such a disk reports. Members compare the text, so a node of 0.7.0, which has another one, counts as full.
 SHORT = f"only removals fit: less than {size_text(RESERVE_BYTES + LOW_ROOM)} are free"
 FULL = f"at most {size_text(LAST_BYTES)} are free"
-#: A node that catches up may not use its reserve, so it cannot confirm even a removal.
+#: Such a node cannot confirm even a removal: see ``Blocks.is_behind``.
 BEHIND = f"it has yet to catch up, and less than {size_text(RESERVE_BYTES + LOW_ROOM)} are free"
 _RAISE = f"raise the limit with vsync config set {STATES_PREFIX}"
 
 
-def shortage(room: int, lacks_blocks: bool) -> str:
+def shortage(room: int, is_behind: bool) -> str:
     """Return what a disk with this much room beyond its reserve tells the members."""
     if room >= LOW_ROOM:
         return ""
-    return FULL if room + RESERVE_BYTES <= LAST_BYTES else BEHIND if lacks_blocks else SHORT
+    return FULL if room + RESERVE_BYTES <= LAST_BYTES else BEHIND if is_behind else SHORT
 
 
 class Quotas:
