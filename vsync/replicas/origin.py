@@ -41,19 +41,25 @@ class Step(NamedTuple):
 
 
 class Acceptance:
-    """One call of ``resume``. It accepts only the first loss that it meets.
+    """One call of ``resume``. It accepts the loss that the program was ``told``, or else the first it meets.
 
     While its program is stalled or disconnected, others may write to the resumed state, and lose those writes too.
     """
 
-    def __init__(self) -> None:
-        self._loss: int | None = None
+    def __init__(self, told: int | None) -> None:
+        self._loss = told
 
     def covers(self, answer: Answer) -> bool:
         """True if it accepts the loss in this answer."""
-        loss: int = answer.get("whole_since", 0)  # a node of 0.7.0 does not tell it
+        loss = last_loss(answer)
         self._loss = loss if self._loss is None else self._loss
         return loss == self._loss
+
+
+def last_loss(answer: Answer) -> int:
+    """Return the ring of the store's last loss. A node of 0.7.0 does not tell it for a state that exists."""
+    ring: int = answer.get("whole_since", 0)
+    return ring
 
 
 def stored_reach(answer: Answer) -> Reach:
@@ -63,8 +69,7 @@ def stored_reach(answer: Answer) -> Reach:
 
 def is_deleted(known: Place | None, answer: Answer) -> bool:
     """True if the generation that a member has followed is gone, and no loss explains that."""
-    # A node of 0.7.0 reports no losses for a state that exists.
-    return known is not None and _is_gone(known, answer) and known[0] >= answer.get("whole_since", 0)
+    return known is not None and _is_gone(known, answer) and known[0] >= last_loss(answer)
 
 
 def is_created_again(known: Place | None, answer: Answer) -> bool:

@@ -217,7 +217,7 @@ class Replica(BaseReplica):
         That is the newest of the stored state, and the copies and ``snapshot`` files of the members that are
         connected. The call waits until each of them has said which copy it has. Without any copy, the state begins
         with this program's ``save``. Call this after :exc:`~vsync.StateLost`. It raises that again if another
-        program has recreated the lost state, or if there is a further loss during the call. In all other respects,
+        program has recreated the lost state, or if there has been a further loss since then. In all other respects,
         it behaves like :meth:`~vsync.Replica.sync`.
         """
         run(self._resume(timeout))

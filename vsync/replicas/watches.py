@@ -79,7 +79,7 @@ def _on_read(entries: Entries, subscription: Subscription, reply: Reply, _: None
 class DictWatch(BaseWatch, ForThreads):
     """An iterator over the changes of a dictionary. :meth:`vsync.ReplicatedDict.watch` returns and describes it.
 
-    Leaving its ``with`` block closes it, and so does dropping it.
+    Leaving its ``with`` block closes it, and so does dropping it. It has one reader, so give each thread its own.
     """
 
     def __iter__(self) -> Self:

@@ -17,6 +17,8 @@ from vsync.core.core import Core
 from vsync.replicas import origin
 from vsync.replicas.driver.flows import Driver
 from vsync.replicas.entries import Entries
+from vsync.replicas.member import Member
+from vsync.replicas.upload import Upload
 from vsync.runtime.storage.reserve import Reserve
 from vsync.services.states import limits, quotas, service
 from vsync.services.states.catalog import LIMITS, Catalog
@@ -24,7 +26,7 @@ from vsync.services.states.log import Log
 from vsync.services.states.own_copy import OwnCopy
 from vsync.services.states.start import start_of
 from vsync.store import copies, lineage
-from vsync.store.blocks import RESERVE_BYTES
+from vsync.store.blocks import LAST_BYTES, RESERVE_BYTES
 from vsync.types.views import QuorumConfig
 from vsync.wire import versions
 
@@ -210,33 +212,89 @@ def test_a_member_keeps_its_copy_if_another_program_creates_the_lost_state_again
     assert (result(world, member, "resume"), member.copy.numbers) == ("ok", seen)
 
 
+def lose_copies(operator, *hosts):
+    for host in operator.hosts:
+        host.crash()
+    for host in hosts:
+        host.lose_copies()
+    operator.guarantee.copy_lost()
+    operator.start(operator.hosts)
+
+
 @fails_with(reverted(origin.Acceptance.covers, "loss == self._loss", "True"))
 def test_a_resume_that_is_held_up_does_not_accept_a_further_loss(begin):
-    def lose_most_copies():
-        for host in operator.hosts:
-            host.crash()
-        for host in (a, b):
-            host.lose_copies()
-        operator.guarantee.copy_lost()
-        operator.start(operator.hosts)
-
     operator, a, b, c = begin()
     world, name = operator.world, "dictionary-0"
     member = world.program_at(c, is_new=True)
     assert result(world, member, "write") == "ok"
     world.wait(1, world.have_disks_all_rows)
-    lose_most_copies()
+    lose_copies(operator, a, b)
     assert result(world, member, "read") == "StateLost"
     resume = world.call(member, "resume")
     assert world.wait(10, lambda: not c.core.states.log.catalog.why_lost(name))
     member.stalled_until = world.cluster.scheduler.now + 3 * TIMING.lease
     assert outcome(operator, a, "write") == "ok"
-    lose_most_copies()
+    lose_copies(operator, a, b)
     assert world.wait(10, lambda: resume.outcome)
     assert (resume.outcome, outcome(operator, a, "read")) == ("StateLost", "StateLost")
 
 
-@fails_with(reverted(quotas.shortage, "BEHIND if lacks_blocks else SHORT", "SHORT"))
+@fails_with(reverted(Driver.resume, "Acceptance(member.told_loss)", "Acceptance(None)"))
+def test_a_resume_that_has_had_no_answer_accepts_only_the_loss_that_its_program_knows(begin):
+    operator, a, b, c = begin()
+    world = operator.world
+    member = world.program_at(c, is_new=True)
+    assert result(world, member, "write") == "ok"
+    world.wait(1, world.have_disks_all_rows)
+    lose_copies(operator, a, b)
+    assert result(world, member, "read") == "StateLost"
+    c.crash()
+    resume = world.call(member, "resume")
+    world.wait(0.1)
+    member.stalled_until = world.cluster.scheduler.now + 8 * TIMING.lease
+    operator.start([c])
+    assert (outcome(operator, a, "resume", 3), outcome(operator, a, "write", 3)) == ("ok", "ok")
+    lose_copies(operator, a, b)
+    assert world.wait(20, lambda: resume.outcome)
+    assert (resume.outcome, outcome(operator, a, "read")) == ("StateLost", "StateLost")
+    assert result(world, member, "resume") == "ok"
+
+
+@fails_with(reverted(Member._on_followed, "or has_further_loss", ""))
+def test_the_upload_of_a_resume_ends_with_a_further_loss(begin, monkeypatch):
+    operator = begin()[0]
+    world, member = operator.world, lose_all_copies(operator)
+    assert result(world, member, "read") == "StateLost"
+    with monkeypatch.context() as patch:
+        patch.setattr(Upload, "act", lambda upload: None)
+        resume = world.call(member, "resume")
+        assert world.wait(10, lambda: member.driver.calls.member.upload)
+        member.stalled_until = world.cluster.scheduler.now + 8 * TIMING.lease
+        lose_copies(operator, *operator.hosts)
+    assert world.wait(20, lambda: resume.outcome)
+    assert resume.outcome == "StateLost"
+
+
+@fails_with(reverted(service.StateService._report_shortage, "blocks.is_behind", "bool(blocks.missing)"))
+def test_a_node_whose_unwritten_blocks_exceed_its_reserve_does_not_count_for_removals(begin):
+    operator, a, b, c = begin()
+    world, store = operator.world, a.core.stores["states"]
+    member = world.program_at(a, is_new=True)
+    assert result(world, member, "write") == "ok"
+    world.set_room(c, -RESERVE_BYTES // 2)
+    world.wait(1)
+    assert {result(world, member, "write") for _ in range(20)} == {"ok"}
+    blocks = c.core.states.log.copy.blocks
+    world.set_room(c, LAST_BYTES + blocks.unwritten_bytes - RESERVE_BYTES)
+    world.set_room(b, -RESERVE_BYTES)
+    world.wait(1)
+    assert not blocks.missing
+    assert "n3 (it has yet to catch up" in store.trouble(quotas.SHORT)
+    world.set_room(c, -RESERVE_BYTES // 2)
+    assert world.wait(10, lambda: not store.trouble(quotas.SHORT))
+
+
+@fails_with(reverted(quotas.shortage, "BEHIND if is_behind else SHORT", "SHORT"))
 def test_a_node_that_has_no_room_to_catch_up_does_not_count_for_removals(begin):
     """Otherwise a removal or a checkpoint would be admitted, and would wait forever."""
     one_by_one = {"vsync.services.states.log.FETCHED_BYTES": 1, "vsync.services.states.transfer.AT_ONCE": 1}

@@ -161,7 +161,8 @@ class Driver:
 
     async def resume(self, timeout: float | None) -> Reply:
         """As a read, but continue from the best copy if the state is lost."""
-        member, acceptance = self.calls.member, Acceptance()
+        member = self.calls.member
+        acceptance = Acceptance(member.told_loss)
         member.resuming.add(acceptance)
         try:
             return await self.call(None, timeout)
