@@ -39,13 +39,23 @@ def imported(node, path, version):
     return name, first
 
 
-@pytest.mark.parametrize("path", FILES, ids=lambda path: f"{path.relative_to(SEVENTH.parent).parts[0]}-{path.name}")
+def release_and_name(path):
+    return f"{path.relative_to(SEVENTH.parent).parts[0]}-{path.name}"
+
+
+@pytest.mark.parametrize("path", FILES, ids=release_and_name)
 def test_a_stored_file_is_imported_whole(node, path):
-    name, (state,) = imported(node, path, 2)
+    _, (state,) = imported(node, path, 2)
     assert path.read_bytes()[:-32].endswith(msgpack.packb(read(str(path), with_state=True).position) + state)
-    if path.name == "dict-q":
-        with vsync.ReplicatedDict(node, name) as shared:
-            assert shared.copy(timeout=LIMIT_S) == ENTRIES
+
+
+@pytest.mark.parametrize("path", [path for path in FILES if path.name == "dict-q"], ids=release_and_name)
+def test_a_stored_dictionary_is_imported_whole(node, path):
+    name = read(str(path), with_state=True).name
+    with vsync.ReplicatedDict(node, name, snapshot=path) as shared:
+        shared.resume(timeout=LIMIT_S)
+    with vsync.ReplicatedDict(node, name) as shared:
+        assert shared.copy(timeout=LIMIT_S) == ENTRIES
 
 
 def test_a_file_with_a_version_queued_writes_and_a_tail_is_imported_whole(node):

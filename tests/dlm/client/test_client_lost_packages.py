@@ -33,7 +33,7 @@ def lose_packages():
 #: The library imports these names only on first use.
 USE_ALL_NAMES = """
 for name in dlm.__all__:
-    is_for_dictionaries = name in ("MISSING", "ReplicatedDict")  # of no use without the replicas, which load late
+    is_for_dictionaries = name == "MISSING" or name.endswith("Dict")  # they need the replicas, which load late
     if not (name.startswith(("Async", "CancelOnLost", "Access", "FencedResource")) or is_for_dictionaries):
         getattr(dlm, name)
 """

@@ -152,7 +152,7 @@ def test_the_end_of_a_block_neither_waits_nor_raises_nor_counts_as_an_unconfirme
             with blocked(own):
                 block.__exit__(None, None, None)
                 member_of(own).link.group._ask_states = lambda *_: None
-        own.close()
+        own.close(timeout=0)
         assert own.handed_over is True
 
 
@@ -164,6 +164,7 @@ def test_a_guarded_write_never_looks_successful_without_its_result(locks, shop):
         until(lambda: sent, "the write")
         with blocked(shop):
             del member.link.group._ask_states
+            member.outbox._writer.cancel()  # or closing would wait for the reply
             member.outbox.fail_sent(dlm.ResultLost)
         assert isinstance(result.exception(), dlm.ResultLost)
 

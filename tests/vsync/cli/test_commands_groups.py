@@ -23,4 +23,4 @@ def test_an_embedded_replica_shows_its_program_and_its_state(tmp_path, request, 
     with vsync.ReplicatedDict(node, "d") as shared:
         shared.set("key", 1, timeout=60)
         assert shown()["name"] == "jobs.py"
-        until(lambda: shown().items() >= {"state": "current", "applied": 1, "behind": 0, "version": 0}.items())
+        until(lambda: shown().items() >= {"state": "current", "applied": 1, "behind": 0, "version": 1}.items())

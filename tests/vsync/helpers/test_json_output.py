@@ -25,7 +25,7 @@ WITHOUT = [
 ]  # fmt: skip
 #: They say nothing of locks. A command with ``--json`` that is in none of the lists fails a test.
 NOT_RUN = (
-    "vsync up", "vsync autopilot", "vsync states", "vsync recover",
+    "vsync up", "vsync autopilot", "vsync states", "vsync recover", "vsync dict",
     "dlm bench", "vsync bench", "vsync adopt", "vsync bootstrap", "vsync clients", "vsync config", "vsync demo",
     "vsync init", "vsync invite", "vsync join", "vsync keygen", "vsync keys", "vsync nodes", "vsync record",
     "vsync view", "vsync backup", "vsync restore", "vsync start", "vsync stop", "vsync leave", "vsync move",

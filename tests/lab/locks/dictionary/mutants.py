@@ -28,7 +28,7 @@ MUTANTS = (
             "with suppress(ResultLost):\n            if await self._decide(write, rest()): return new"),
         needs=episodes("fall_behind")),
     Mutant("dictionary: a prefix ends with its first run of keys", "DICT-READ",
-        (KeyIndex.starting_with, "if end < len(run):", "if found:")),
+        (KeyIndex.starting_with, "if span.stop < len(run):", "if found:")),
     Mutant("dictionary: a guarded write needs no claim", "DICT-GUARD",
         (Claims.use, "return is_stored", "return True"), needs=episodes("outlast")),
     Mutant("dictionary: the blocks of one holder share their id", "DICT-GUARD",

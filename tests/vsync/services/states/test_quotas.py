@@ -8,7 +8,6 @@ from tests.vsync.memory_nodes import WAIT, Nodes
 from tests.vsync.replicas.programs import Log, listed, wait_for_checkpoint
 from tests.waiting import until
 from vsync import MISSING, ReplicatedDict
-from vsync.replicas import dictionary
 from vsync.runtime.storage import store_file
 from vsync.services.states import catalog, quotas
 from vsync.store.blocks import LAST_BYTES, PLENTY, RESERVE_BYTES, Blocks, key_of
@@ -62,7 +61,7 @@ def remove_in_every_way(shared, code, monkeypatch):
     assert shared.delete(0, timeout=WAIT)
     shared.update({1: MISSING, 2: MISSING}, timeout=WAIT)
     assert shared.compare_and_set(3, VALUE, MISSING, timeout=WAIT)
-    monkeypatch.setattr(dictionary, "MAX_WRITE", 1000)  # the write then has a digest of the expected value
+    monkeypatch.setattr(shared, "_most_bytes", 1000)  # the write then has a digest of the expected value
     assert shared.compare_and_set(4, VALUE, MISSING, timeout=WAIT)
     futures = [shared.submit("more", 1), shared.submit(5, MISSING), shared.submit("more", 1)]
     assert [getattr(future.exception(WAIT), "code", "") for future in futures] == [code, "", code]
