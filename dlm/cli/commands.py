@@ -35,7 +35,7 @@ from dlm.types.names import name_bytes, name_text
 from dlm.types.recipe_names import JOB
 from vsync import __version__
 from vsync.flows import flow
-from vsync.helpers.habits import LateCommands, url_option, with_habits
+from vsync.helpers.habits import LateCommands, reporting_full_disk, url_option, with_habits
 from vsync.helpers.option_types import time_type
 from vsync.helpers.text import dlm_command
 from vsync.helpers.text_table import any_text, say
@@ -64,7 +64,7 @@ def main(arguments: Sequence[str]) -> int:
     """Run one command and return its exit code."""
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # if the parent ignored it, every child seems to exit with 0
     try:
-        with any_text(arguments):
+        with reporting_full_disk(), any_text(arguments):
             code = program.main(list(arguments), prog_name="dlm", standalone_mode=False)
     except click.exceptions.Exit as end:
         return end.exit_code

@@ -17,7 +17,7 @@ import click
 from vsync.cli.commands import cli
 from vsync.cli.options import EXIT_ERROR, EXIT_UNREACHABLE
 from vsync.errors import NotConnected, VsyncError
-from vsync.helpers.habits import with_habits
+from vsync.helpers.habits import reporting_full_disk, with_habits
 from vsync.helpers.pasted_keys import PASTED_KEY, quotes_secret, without_secrets
 from vsync.helpers.text_table import any_text, say
 
@@ -54,7 +54,7 @@ def run(argv: Sequence[str] | None = None) -> int:
     """Run the command line ``argv`` (default: that of the process). Return its exit code."""
     arguments = list(sys.argv[1:] if argv is None else argv)
     try:
-        with any_text(arguments):
+        with reporting_full_disk(), any_text(arguments):
             result = cli.main(arguments, prog_name="vsync", standalone_mode=False)
         return result if isinstance(result, int) else 0
     except click.ClickException as e:

@@ -6,10 +6,13 @@
 
 from __future__ import annotations
 
+import errno
 import inspect
 import re
+import sys
 from collections import UserDict
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from importlib import import_module
 from typing import Any
 
@@ -29,6 +32,18 @@ _URL = "vsync.url"  #: in ``Context.meta``, which a command shares with its grou
 def url_option(command: Callable[..., Any]) -> Callable[..., Any]:
     """Add ``--url`` to a command."""
     return click.option("-u", "--url", metavar="URL", help=URL_HELP)(command)
+
+
+@contextmanager
+def reporting_full_disk() -> Iterator[None]:
+    """Raise ``ClickException`` if a command's output is redirected to a disk that is full."""
+    try:
+        yield
+    except OSError as error:
+        if error.errno not in (errno.ENOSPC, errno.EDQUOT):
+            raise
+        sys.stdout = None  # or Python would try again at the exit
+        raise click.ClickException(f"the output is incomplete: {error}; free some space on its disk") from None
 
 
 class LateCommands(UserDict[str, Any]):

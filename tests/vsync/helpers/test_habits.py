@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import re
+import subprocess
+import sys
 
 import click
 import pytest
@@ -177,3 +179,12 @@ def test_a_new_command_has_nothing_to_do(capsys):
     text = " ".join(capsys.readouterr().out.split())
     assert 'Has "code" in a first sentence that is far too long for one line of the list of commands. Usage' in text
     assert "--count N From 1 to 9." in text
+
+
+@pytest.mark.parametrize("line", ["vsync version", "dlm --version"])
+def test_output_to_a_full_disk_is_an_error_without_a_traceback(line):
+    with open("/dev/full", "w") as full:
+        done = subprocess.run([sys.executable, "-m", *line.split()], stdout=full, stderr=subprocess.PIPE, text=True)
+    (message,) = done.stderr.splitlines()
+    assert done.returncode == 1
+    assert "No space left on device; free some space" in message
