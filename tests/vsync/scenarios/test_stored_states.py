@@ -192,9 +192,7 @@ def test_resume_continues_with_the_copy_of_another_member(begin):
 
 
 @fails_with(
-    reverted(
-        origin.is_deleted, 'answer.get("whole_since", 0)', '(0 if answer["exists"] else answer["whole_since"])'
-    ),
+    reverted(origin.is_deleted, "last_loss(answer)", '(0 if answer["exists"] else answer["whole_since"])'),
     reverted(origin.is_created_again, "known is not None", "False"),
 )
 def test_a_member_keeps_its_copy_if_another_program_creates_the_lost_state_again(begin):
