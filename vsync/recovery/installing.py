@@ -120,7 +120,7 @@ class StateImport(Import):
         super().__init__(follower, name, source.states[name].kind, None)
         self._plan, before = plan, plan.found.disks.states.get(name)
         self._saved = (before and before.last_entry) or 0  # the file is written later, so it has at least this
-        self._checkpoint = b""  # the newest one, before ``install``
+        self._checkpoint = b""  # the newest one of the generation that is replaced
 
     def hold(self) -> None:
         """Claim the upload, which makes the nodes delay writes."""
@@ -180,6 +180,7 @@ class StateImport(Import):
             self._repeat("claim", upload=RESERVED, **owned)
         deadline, uploads, was_uploading = time.monotonic() + MEMBER_S, 0, False
         while not self._is_installed(answer := self._follower.follow()):
+            self._checkpoint = _checkpoint_of(answer)  # an operator may discard one meanwhile
             uploads += answer["uploading"] and not was_uploading
             if was_uploading := answer["uploading"]:
                 deadline = time.monotonic() + MEMBER_S
@@ -192,6 +193,8 @@ class StateImport(Import):
                     "source with --use"
                 )
             time.sleep(LONGEST_PAUSE_S / 5)
+        if _checkpoint_of(answer) == self._checkpoint:  # the member's copy would have been a new one
+            raise RequestFailed("overtaken", f"{self._name!r} was resumed without the copy of {label} meanwhile")
         if owned and tuple(answer.get("access", ())) != access:  # a member cannot change those of a stored state
             self._repeat("set_access", **owned)
 

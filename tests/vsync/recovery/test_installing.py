@@ -43,3 +43,26 @@ def test_an_import_by_another_command_is_not_taken_for_the_copy_of_the_chosen_me
             copy, "n:1"
         )
     assert not list(answers)
+
+
+@pytest.mark.parametrize("checkpoint", [b"newest", b"previous"])
+def test_a_loss_that_another_command_accepts_is_not_taken_for_the_copy_of_the_chosen_member(
+    monkeypatch, checkpoint
+):
+    """With ``previous``, the newest checkpoint is also discarded meanwhile."""
+    monkeypatch.setattr(installing, "LONGEST_PAUSE_S", 0)
+    monkeypatch.setattr(Found, "is_lost", lambda found, name: True)
+    steps = [((1, 1, 1), b"newest"), ((1, 1, 1), checkpoint), ((3, 1, 2), checkpoint)]
+    answers = (
+        {"exists": True, "uploading": False, "generation": at, "checkpoint": {"id": key}} for at, key in steps
+    )
+    group = SimpleNamespace(send=lambda *_, **__: None, leave=lambda: None)
+    catalog = Catalog({})
+    catalog.begin_view(2, "disks_lost")
+    copy = StateCopy("g", (1, 1, 1), 5, member=(1, 1))
+    disks = Source(DISKS, DISKS, states={"s": StateCopy("g", (1, 1, 1), 4)})
+    found = Found(disks, [Source("n:1", MEMBER, states={"s": copy})], catalog=catalog)
+    plan = make_plan(found, Wishes(use=["s=n:1"]))
+    follower = SimpleNamespace(follow=answers.__next__, group=group)
+    with pytest.raises(RequestFailed, match="without the copy of n:1"):
+        installing.StateImport(follower, "s", plan).install(copy, "n:1")
