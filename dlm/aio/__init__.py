@@ -13,9 +13,10 @@ from dlm.client.aio.recipes import (
     AsyncTerm,
     AsyncTermEnd,
 )
+from dlm.client.aio.workers import AsyncRegistration, AsyncRegistry, AsyncShard, AsyncShards
 
 __all__ = [
     "AsyncBarrier", "AsyncClient", "AsyncCounter", "AsyncElection", "AsyncHeld", "AsyncHeldAll", "AsyncLock",
-    "AsyncLockAll", "AsyncLoss", "AsyncPermit", "AsyncReentrantLock", "AsyncSemaphore", "AsyncTerm",
-    "AsyncTermEnd", "CancelOnLost",
+    "AsyncLockAll", "AsyncLoss", "AsyncPermit", "AsyncReentrantLock", "AsyncRegistration", "AsyncRegistry",
+    "AsyncSemaphore", "AsyncShard", "AsyncShards", "AsyncTerm", "AsyncTermEnd", "CancelOnLost",
 ]  # fmt: skip

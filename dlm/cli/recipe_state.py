@@ -8,9 +8,9 @@ from typing import Any
 
 import dlm
 from dlm.cli.output import HoldAges
+from dlm.protocol.labels import LEADER_HEAD
 from dlm.recipes import by_name
 from dlm.recipes.by_name import Named
-from dlm.recipes.election import LEADER_HEAD
 from dlm.types.locks import ShortRow, whole
 from dlm.types.names import name_text
 from dlm.types.recipe_names import COUNTER, ELECTION, JOB, SEMAPHORE, gate_of

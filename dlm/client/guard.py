@@ -122,9 +122,9 @@ class Guard(DictFlows):
         if self._held._loss_now() not in (None, SUSPENDED):
             self._held.check()
         first = self._held._parts[0]
-        name = getattr(self._held, "name", first.name)  # that of a semaphore, and not of its permit
+        name, what = first._record.subject()
         text = (
-            f"nothing was written to {self._replica.name!r}, because lock {name_text(name)!r} "
+            f"nothing was written to {self._replica.name!r}, because {what} "
             f"(fence {first.fence}) no longer guards it: a later holder has entered its block, or the dictionary "
             "was recovered or has too many blocks"
         )

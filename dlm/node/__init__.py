@@ -40,6 +40,7 @@ Each part imports only those above it:
 ``failures/``       recovery and node fencing
 ``lockspaces/``     who may use which lockspace
 ``inspection/``     lists, questions to other nodes, recordings
+``observing/``      reads and watches, which take no lock
 ``operators/``      breaks, purges and drains
 ``restarts/``       the wait of a graceful stop, and the locks of stalled remote programs
 ``notices``         what an operator should correct

@@ -125,5 +125,6 @@ class OrderedInputs:
         node.breaks.entered(view)
         if node.store.waits_for_copies:  # like a lost quorum, for the requests that must not wait
             node.lockspaces.frozen()
+            node.reads.frozen()
             node.replica.backlog.start(node.operations.freeze())
         node.log_notices()

@@ -165,6 +165,8 @@ class Transitions:
         node.replies.drop_all()
         node.counts.start_over()
         node.installs.start_over()
+        node.reads.start_over()
+        node.watches.start_over()
         node.cached.gone()
         node.recovery.start_over()
         node.fencing.start_over()
@@ -268,6 +270,8 @@ class Transitions:
     def _freeze(self, state: State) -> None:
         node = self._node
         frozen, node.replica.state = node.replica.frozen, state
+        node.reads.frozen()
+        node.watches.start_over()
         if not frozen:
             node.fencing.frozen()
             node.saving.frozen()

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, TypeVar
 
+from dlm.protocol.labels import MAX_LABEL
 from dlm.protocol.modes import (
     ALTCW,
     ALTPR,
@@ -41,8 +42,8 @@ from dlm.protocol.modes import (
 __all__ = [
     "FLAGS", "MAX_DELAY_MS", "MAX_NAME", "MAX_RECIPE_NAME", "MAX_SPACE_NAME", "MAX_VALUE_LIMIT", "PERMISSIONS",
     "PRIVATE_VALUE", "SMALL_VALUE", "VALUE_LIMIT", "BadArgument", "cached", "check_convert", "check_lock",
-    "check_together", "check_unlock", "deadline", "fails", "fences", "flags", "locks", "max_hold", "mode", "name",
-    "number", "permissions", "prefix", "space", "split_by_size", "value", "value_limit",
+    "check_together", "check_unlock", "deadline", "fails", "fences", "flags", "label", "locks", "max_hold", "mode",
+    "name", "number", "permissions", "prefix", "space", "split_by_size", "value", "value_limit",
 ]  # fmt: skip
 
 MAX_NAME = 300  #: bytes
@@ -240,6 +241,14 @@ def value(args: Mapping[str, Any], limit: int) -> bytes | None:
     found = args.get("value")
     if found is not None and (not isinstance(found, bytes) or len(found) > limit):
         raise BadArgument(f"value must be at most {limit} bytes, the value_limit of its lockspace", "E7")
+    return found
+
+
+def label(args: Mapping[str, Any]) -> str | None:
+    """Read what a lock tells its observers, if anything."""
+    found = args.get("label")
+    if found is not None and (not isinstance(found, str) or not 0 < len(found.encode()) <= MAX_LABEL):
+        raise BadArgument(f"label must be 1..{MAX_LABEL} bytes of text")
     return found
 
 

@@ -10,8 +10,8 @@ __all__ = [
     "ALTCW", "ALTERNATIVES", "ALTMODE", "ALTPR", "CACHE", "CANCEL", "COMPATIBLE", "CONFLICTING", "CONVDEADLK",
     "CONVERT", "CR", "CW", "DEMOTED", "EX", "EXPEDITE", "FORCEUNLOCK", "HEADQUE", "IVVALBLK", "MAX_FENCES",
     "MODES", "NAMES", "NL", "NODLCKBLK", "NODLCKWT", "NONE", "NOORDER", "NOQUEUE", "NOQUEUEBAST", "NOTIFY",
-    "ORPHAN", "PARTY", "PERMIT", "PERSISTENT", "PR", "PW", "QUECVT", "QUECVT_FROM", "READS", "TIMEOUT", "VALBLK",
-    "VALNOTVALID", "VALUE_DIRECTION", "WRITES", "fences_flag", "fences_of", "is_down", "is_middle",
+    "ORPHAN", "PARTY", "PERMIT", "PERSISTENT", "PR", "PUBLIC", "PW", "QUECVT", "QUECVT_FROM", "READS", "TIMEOUT",
+    "VALBLK", "VALNOTVALID", "VALUE_DIRECTION", "WRITES", "fences_flag", "fences_of", "is_down", "is_middle",
 ]  # fmt: skip
 
 NONE = -1
@@ -41,6 +41,7 @@ FORCEUNLOCK = 0x20000
 TIMEOUT = 0x40000  #: of a cancel: the time-out of the request is over
 PERMIT = 0x80000  #: not in libdlm: the request waits for a permit (``dlm.table.grants.permits``)
 PARTY = 0x100000  #: not in libdlm: the request waits at a barrier (``dlm.table.grants.barriers``)
+PUBLIC = 0x200000  #: not in libdlm: all members have the lock, for its observers (docs/design/observing.md)
 NOTIFY = 0x1000000  #: not in libdlm: the session wants blocking callbacks (there a BAST function says so)
 CACHE = 0x2000000  #: not in libdlm: the client may keep the released lock (``dlm.table.grants.resource``)
 _FENCES = 26  #: four bits from here on: the number of fencing tokens to come with the grant, as a power of two

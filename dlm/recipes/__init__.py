@@ -1,7 +1,4 @@
-"""Semaphore, election, barrier, counter and others, built on locks; see docs/recipes.md.
-
-Some use process groups to wake those who wait.
-"""
+"""Semaphore, election, registry, shards and others, built on locks; see docs/recipes.md and docs/workers.md."""
 
 from __future__ import annotations
 
@@ -15,7 +12,9 @@ from dlm.recipes import once
 from dlm.recipes.barrier import Barrier
 from dlm.recipes.counter import Counter
 from dlm.recipes.election import Election
+from dlm.recipes.registry import Registry
 from dlm.recipes.semaphore import Semaphore
+from dlm.recipes.shards import Shards
 from dlm.recipes.synchronized import synchronized
 from dlm.types.locks import Mode
 from vsync.flows.deadline import Timeout
@@ -74,6 +73,37 @@ class Recipes:
             ValueError: ``keep`` or ``max_hold`` is out of range.
         """
         return Election(self, name, identity, keep, max_hold)
+
+    def registry(self: Any, name: str | bytes, *, max_pause: Timeout = None, keep: Keep = None) -> Registry:
+        """Return a registry, in which programs announce themselves. You can also use it just to observe them.
+
+        Args:
+            name: The name of the registry, up to 255 bytes.
+            max_pause: After how many seconds a registration ends if its process or event loop is paused. It then
+                returns when the program continues. The default is twice the cluster's keep time. A value below the
+                keep time may not outlast the restart of a daemon.
+            keep: See :meth:`dlm.Client.acquire`.
+
+        Raises:
+            InvalidRequest: ``name`` is invalid.
+            ValueError: ``max_pause`` or ``keep`` is out of range.
+        """
+        return Registry(self, name, max_pause, keep)
+
+    def shards(self: Any, name: str | bytes, count: int, *, max_pause: Timeout = None, keep: Keep = None) -> Shards:
+        """Return ``count`` shards, which all workers with this name divide among themselves.
+
+        Args:
+            name: The name of the shards, up to 255 bytes.
+            count: The number of shards, from 1 to 1024. All programs must use the same number.
+            max_pause: After how many seconds a paused worker loses its shards. See :meth:`dlm.Client.registry`.
+            keep: See :meth:`dlm.Client.acquire`.
+
+        Raises:
+            InvalidRequest: ``name`` or ``count`` is invalid.
+            ValueError: ``max_pause`` or ``keep`` is out of range.
+        """
+        return Shards(self, name, count, max_pause, keep)
 
     def barrier(self: Any, name: str | bytes, parties: int, timeout: Timeout = None) -> Barrier:
         """Return a barrier at which a fixed number of parties wait for each other.

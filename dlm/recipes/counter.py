@@ -1,7 +1,7 @@
 """A counter: a decimal number in the value block of the pinned name ``NAME/counter``.
 
-The verb ``count`` adds to it or reads it without a lock (``dlm.table.facts.counters``). Where the node says that
-this is not possible, the counter is changed under EX.
+The verb ``count`` adds to it without a lock (``dlm.table.facts.counters``). Where the node says that this is not
+possible, the counter is changed under EX.
 """
 
 from __future__ import annotations
@@ -20,12 +20,14 @@ from dlm.client.session.with_blocks import Block
 from dlm.errors import InvalidRequest, LockLost, LockTimeout, NotConnected
 from dlm.recipes import pins
 from dlm.recipes.copying import ProcessBound
+from dlm.recipes.former_release import look
 from dlm.recipes.mistakes import needs_client
-from dlm.types.locks import Flag, Mode
+from dlm.recipes.observing import read
+from dlm.types.locks import Mode
 from dlm.types.names import name_bytes, name_text
 from dlm.types.recipe_names import COUNTER
 from vsync.errors import RequestFailed
-from vsync.flows.deadline import FOREVER, GRACE_S, TRY_PATIENCE_S, Deadline, Timeout
+from vsync.flows.deadline import FOREVER, TRY_PATIENCE_S, Deadline, Timeout
 from vsync.ipc.reply import Reply
 
 SUFFIX = b"/counter"
@@ -59,21 +61,11 @@ class CounterBase(ProcessBound):
 
         async def step(session: Session) -> bytes:
             limit = Deadline(TRY_PATIENCE_S)  # for the disks
-            await session.wait_for_turn(self._key, FOREVER, limit)
-            if _has_count(session):
-                reply = session.request("count", {"space": session.space, "name": self._key}, None, GRACE_S)
-                if "value" in (result := await session.answer(reply, self._key, limit, is_query=True)):
-                    return bytes(result["value"])
-            held = LockHandle(session, self._key, Mode.NL)
-            asked = LockRequest(claims, held, FOREVER, Flag.EXPEDITE, no_quorum="fail", xid=0)
-            await asked.granted_to_query(limit)
-            await pins.confirm(session, limit)
-            held._abandon()
-            return held.value
+            if session.has_former_daemon:
+                return (await look(claims, session, self._key, limit)).value
+            return bytes((await read(session, self._key, limit))["value"])
 
-        return self._number(
-            await self._client._attempt(step, claims, name=self._key, no_quorum="fail", waits=False)
-        )
+        return self._number(await self._client._attempt(step, name=self._key, no_quorum="fail"))
 
     async def _add(self, claims: Claims, amount: int = 1, timeout: Timeout = None) -> int:
         """Atomically add to the counter, and return the new value. The first addition creates the counter.

@@ -1,12 +1,7 @@
 """Leader election: the leader holds the lock ``NAME/leader`` in EX, and its fencing token is the term.
 
-The candidates wait in the queue of that lock. The leader writes its identity into the value block. If it ends
-without resigning the lock manager marks the block as not valid, so what can be read there is always true. A
-notifier tells the observers when to read again.
-
-No notification comes when the lock is broken, or expires. So observers also look at their own node's table from
-time to time, one for each session. A kept term goes on in another session, where the leader joins the group and
-writes the block again.
+The candidates wait in the queue of that lock. Each request carries the candidate's identity, which the grant writes
+into the value block. A term therefore costs two messages, and observers read or watch that name without a lock.
 """
 
 from __future__ import annotations
@@ -14,11 +9,9 @@ from __future__ import annotations
 import logging
 import os
 import socket
-import struct
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import astuple, dataclass
-from functools import partial
 from types import MappingProxyType
 from typing import Any, Generic, TypeVar
 from weakref import ref
@@ -29,29 +22,30 @@ from dlm.client.session.core.lock_record import Released, Unlock
 from dlm.client.session.flows import Claims, blocking_call
 from dlm.client.session.handle import H, LockHandle
 from dlm.client.session.held import BlockingHandle, Held, Loss
-from dlm.client.session.inspection import summary_of
 from dlm.client.session.lock_client import LockClient
-from dlm.client.session.refusals import in_recipe_terms, recipe_name, with_holders
+from dlm.client.session.refusals import Title, in_recipe_terms, recipe_name, with_holders
 from dlm.client.session.requests import LockRequest
 from dlm.client.session.session import Session
 from dlm.client.session.time_options import Keep, checked_keep, checked_max_hold
 from dlm.client.session.with_blocks import Block
 from dlm.errors import (
-    DLMError,
     InvalidRequest,
-    LockBusy,
     LockCancelled,
     LockLost,
     LockTimeout,
     NotConnected,
-    NotHeld,
 )
+from dlm.recipes import pins
 from dlm.recipes.copying import ProcessBound
+from dlm.recipes.former_release import Announcer, FormerObserver, leader_in, look
 from dlm.recipes.mistakes import ExplainsMissing, needs_client
-from dlm.recipes.notifier import Notifier
-from dlm.types.locks import Flag, Holder, Mode
+from dlm.recipes.observing import Observer, read
+from dlm.types.locks import Holder, Mode
 from dlm.types.names import name_text
-from vsync.flows.deadline import FOREVER, GRACE_S, Deadline, Timeout
+from dlm.types.recipe_names import ELECTION, SUFFIXES
+from dlm.types.status import HolderRow
+from vsync.flows.deadline import FOREVER, Deadline, Timeout
+from vsync.flows.dialer import RETRY_S
 from vsync.flows.flow import Cancellation, Flow, blocking, run
 from vsync.flows.server_exit import server_is_exiting
 from vsync.helpers.forked import close_in_child
@@ -59,8 +53,6 @@ from vsync.ipc.reply import Signal
 
 # -- term ------------------------------------------------------------------------------------------------------
 # The handle of one term as the leader of an election, and the events that report its end.
-
-LEADER_HEAD = struct.Struct(">QIQ")  #: of the value block: term, node, session; the identity follows
 
 
 class TermEndBase(LossBase):
@@ -101,7 +93,7 @@ class TermEndBase(LossBase):
 class TermBase(AnyHandle, Generic[H]):
     """One term as the leader. ``fence`` is its number, which increases also across crashes and restarts."""
 
-    def __init__(self, election: ElectionBase[Any], held: H, notifier: Notifier) -> None:
+    def __init__(self, election: ElectionBase[Any], held: H) -> None:
         self.identity: str = election.identity  #: The identity of the candidate that won this term.
         #: The number of the term, for use as a fencing token. It increases with each term, even across crashes and
         #: restarts.
@@ -110,38 +102,9 @@ class TermBase(AnyHandle, Generic[H]):
         self.held = held  #: The handle of the underlying lock.
         self._session = held._session
         self._election = election
-        self._use_notifier(notifier)
         self._unlocks: Sequence[Unlock] = ()
-        term = ref(self)  # a term that the program drops must end
-
-        def moved() -> None:
-            if (found := term()) is not None:
-                found._session.driver.spawn(found._announce_again)
-
-        held._record.on_moved, held._record.whole = moved, term
-
-    def _use_notifier(self, notifier: Notifier) -> None:
-        self._notifier = notifier
-        self.held._record.end_dropped_whole = partial(_say_farewell, notifier)
-
-    async def _announce(self, timeout: float | None) -> None:
-        """Write who leads into the value block, and wake the observers."""
-        me = self._notifier.session.channel.welcome
-        said = LEADER_HEAD.pack(self.fence, int(me["node"]["id"]), int(me["session"])) + self.identity.encode()
-        await self.held._convert(Mode.EX, timeout, value=said)
-        self._notifier.notify()
-
-    async def _announce_again(self) -> None:
-        """The lock has moved. Until this is done, or if it fails, observers find the leader in the table."""
-        session, claims = self.held._session, Claims()
-        with suppress(DLMError):
-            self._notifier._abandon()
-            self._use_notifier(await Notifier.open(claims, session, "election", self._election.name, FOREVER))
-            await session.driver.wait(lambda: not self.held.converting, GRACE_S, session.changed)
-            if not self.held.released:
-                claims.clear()
-                await self._announce(None)
-        claims._abandon()
+        self._announcer: Announcer | None = None  #: only if the grant has not published the identity
+        held._record.whole = ref(self)  # a term that the program drops must end
 
     @property
     def _parts(self) -> Sequence[LockHandle]:
@@ -172,17 +135,14 @@ class TermBase(AnyHandle, Generic[H]):
         self.held._record.set_value(b"")
         # It does not matter whether the block is written: the end of the session marks it as not valid.
         self._unlocks = [(reply, False) for reply, _ in self.held._record.unlock(wait=certain)] or self._unlocks
-        self._election._ended(self, self._notifier, certain)
+        if self._announcer is not None:
+            self._announcer.end(self._unlocks if certain else ())
+        self._election._terms.discard(self)
 
     def __repr__(self) -> str:
         reason = self._loss_now()
         state = "suspended" if reason == "lease" else reason or ("resigned" if self.released else "leading")
         return f"<{type(self).__name__} {self.fence} of {self.identity!r}, {state}>"
-
-
-def _say_farewell(notifier: Notifier) -> None:
-    notifier.farewell = True
-    notifier._abandon()
 
 
 class TermEnd(TermEndBase, Loss):
@@ -222,11 +182,9 @@ class Term(TermBase[Held], BlockingHandle):
 
 # -- election --------------------------------------------------------------------------------------------------
 
-__all__ = ["Election", "ElectionBase", "Leader", "Loop", "Observer", "Term", "TermBase", "TermEnd", "TermEndBase"]
+__all__ = ["Election", "ElectionBase", "Leader", "Leaders", "Loop", "Term", "TermBase", "TermEnd", "TermEndBase"]
 
 MAX_IDENTITY = 1000  #: bytes, of the 1024 that a value block has
-LOOKS_PER_LEASE = 2  #: of an observer at its node's table
-LOOK_AGAIN_S = 0.01  #: for the lock of a leader that has left the group
 SHORT_TERM_S = 1.0  #: a loop whose terms are shorter than this begins them at this interval
 _SHORT_TERMS = (
     "election %r: terms end immediately, so this candidate now campaigns only every %g s. "
@@ -242,7 +200,7 @@ class Leader:
 
     identity: str  #: The identity under which the leader campaigned.
     term: int  #: The number of the leader's term, which equals its :attr:`dlm.Term.fence`.
-    node: int  #: The ID of the node to which the leader is connected.
+    node: int  #: The ID of the node to which the leader is connected, or was last connected while it moves.
     session: int  #: The number of the leader's session on that node.
 
     @property
@@ -288,7 +246,8 @@ class ElectionBase(ExplainsMissing, ProcessBound, Generic[T]):
         self._client = client
         self._keep = checked_keep(keep)
         self._max_hold = checked_max_hold(max_hold)
-        self._key = self.name + b"/leader"
+        self._key = self.name + SUFFIXES[ELECTION]
+        self._title = Title(self.name, f"the leadership of the election {name_text(self.name)!r}")
         self._terms: set[TermBase[Any]] = set()
         self._resigned = 0  #: how often
         self._resigning = Signal()
@@ -339,7 +298,9 @@ class ElectionBase(ExplainsMissing, ProcessBound, Generic[T]):
         wanted._choose_keep(self._keep)
         wanted._limit_hold(self._max_hold)
         wanted._end_at_suspension()  # the leader stops its work then, and observers see no leader
-        asked = LockRequest(claims, wanted, deadline)
+        wanted._record.title = self._title
+        more = None if session.has_former_daemon else {"identity": self.identity}
+        asked = LockRequest(claims, wanted, deadline, more=more)
         await session.driver.wait(
             lambda: asked.reply.settled or resigned != self._resigned, deadline.rest(), asked.reply, self._resigning
         )
@@ -348,18 +309,13 @@ class ElectionBase(ExplainsMissing, ProcessBound, Generic[T]):
             text = f"election {name_text(self.name)!r} was not won within {deadline.timeout:g} s"
             late = LockTimeout(text, name=self.name, timeout=deadline.timeout)
             raise with_holders(late, asked.reply.error, "the leadership")
-        # Until the call returns, the term is no concern of other tasks, nor of the end of a ``with client`` block.
-        holder = held._record.holder
-        held._record.pass_to(session.identity(None))
-        # Only the winner joins the group. Otherwise every candidate would be told of every term and every rival.
-        notifier = await Notifier.open(claims, session, "election", self.name, deadline)
-        term = self._term_class(self, held, notifier)
+        term = self._term_class(self, held)
         claims[:] = [term]
         self._terms.add(term)
-        with suppress(NotHeld, LockBusy):  # resigned meanwhile, or moved and announced there
-            await term._announce(deadline.patient().rest())
+        if not _is_published(held):
+            term._announcer = Announcer(held, self.name, self.identity)
+            await term._announcer.begin(deadline)
         self._require_candidate(resigned)
-        held._record.pass_to(holder)
         return term
 
     def _require_candidate(self, resigned: int) -> None:
@@ -401,32 +357,28 @@ class ElectionBase(ExplainsMissing, ProcessBound, Generic[T]):
 
         return freed()
 
-    def _ended(self, term: TermBase[Any], bell: Notifier, certain: bool) -> None:
-        """Forget a term that is over, and wake the observers when they can read that. For ``Term``."""
-        bell.farewell = True
-        if certain and term._unlocks:
-            term._unlocks[0][0].then(bell._abandon)
-        else:
-            bell._abandon()
-        self._terms.discard(term)
-
     # -- observing
 
     async def _leader(self, claims: Claims) -> Leader | None:
         """Ask the cluster who the current leader is.
 
-        The query costs one or two messages. It waits for a quorum only during a planned restart.
+        The query takes no lock. It waits for a quorum only during a planned restart.
 
         Returns:
-            The leader, or ``None`` if there is no leader or a new leader has not published its identity yet.
+            The leader, or ``None`` if there is none.
 
         Raises:
             NoQuorum: The node is not in the primary view.
             NotConnected: The daemon is unavailable.
         """
-        leader = leader_in(await self._ask(claims))
-        claims._abandon()
-        return leader
+
+        async def step(session: Session) -> HolderRow | None:
+            if session.has_former_daemon:
+                return leader_in(await look(claims, session, self._key))
+            row: HolderRow | None = (await read(session, self._key))["leader"]
+            return row
+
+        return _leader_from(await self._client._attempt(step, no_quorum="fail"))
 
     async def _candidates(self, claims: Claims) -> tuple[Holder, ...]:
         """Return the waiting candidates in queue order, without the leader.
@@ -438,34 +390,8 @@ class ElectionBase(ExplainsMissing, ProcessBound, Generic[T]):
             NoQuorum: The node is not in the primary view.
             NotConnected: The daemon is unavailable.
         """
-        await self._ask(claims)  # now all nodes know the queue
-        found = await inspection.contenders(self._client, self._key)
-        claims._abandon()
-        return found or ()
-
-    async def _ask(self, claims: Claims) -> LockHandle:
-        """Return an NL lock that has read the value block, for a query."""
-
-        async def look(session: Session) -> LockHandle:
-            while True:
-                claims._abandon()
-                held = LockHandle(session, self._key, Mode.NL)
-                asked = LockRequest(claims, held, FOREVER, Flag.EXPEDITE, no_quorum="fail")
-                with suppress(LockLost):  # then read again
-                    return await asked.granted_to_query()
-
-        return await self._client._attempt(look, no_quorum="fail")
-
-    async def _look(self, claims: Claims, session: Session, stop: Callable[[], bool]) -> LockHandle | None:
-        """Return an NL lock that has read the value block; ``None`` as soon as ``stop()``."""
-        while not stop():
-            asked = LockRequest(claims, LockHandle(session, self._key, Mode.NL), FOREVER, Flag.EXPEDITE)
-            reply = asked.reply
-            await session.driver.wait(lambda: reply.settled or stop(), None, reply, session.changed)  # noqa: B023
-            with suppress(LockLost):  # then read again
-                if reply.settled:
-                    return await asked.granted()
-        return None
+        await self._leader(claims)  # now this node knows the current queue
+        return await inspection.contenders(self._client, self._key) or ()
 
     def __repr__(self) -> str:
         return f"<dlm.{type(self).__name__} {name_text(self.name)!r} identity={self.identity!r}>"
@@ -519,77 +445,36 @@ class Loop:
         )
 
 
-class Observer:
+class Leaders:
     """Follows who leads an election, until its ``claims`` are abandoned."""
 
     def __init__(self, election: ElectionBase[Any]) -> None:
-        self._election = election
-        self._looks = Claims()
-        self.claims = Claims([self._looks])
-        self._notifier: Notifier | None = None
-        self._seen = -1  #: the number of notifications before the last look
-        self._known: list[Leader | None] = []
+        self._client = election._client
+        self._observer = Observer(election._client, election._key)
+        self._former = FormerObserver(election.name, election._key)
+        self.claims = Claims([self._observer.claims, self._former.claims])
+        self._known: HolderRow | None = None
+        self._is_first = True
 
     async def next(self) -> Leader | None:
         """Return the leader: the first time at once, then when it is another one. A move is no change."""
         while True:
-            leader = await self._election._client._attempt(self._observe, waits=True)
-            if [leader and leader.term] != [known and known.term for known in self._known]:
-                self._known = [leader]
-                return leader
+            row = await self._client._attempt(self._observe, waits=True)
+            is_new = self._is_first or (row and row["fence"]) != (self._known and self._known["fence"])
+            self._known, self._is_first = row, False
+            if is_new:
+                return _leader_from(row)
 
-    async def _observe(self, session: Session) -> Leader | None:
-        if self._notifier is None or self._notifier.session.closed:
-            self._notifier = await Notifier.open(self.claims, session, "election", self._election.name, FOREVER)
-        else:
-            await self._until_news(session, self._notifier)
-        heard = self._notifier.heard
-        while not heard.primary and session.connection.expects_daemon():  # a restart is no gap
-            await self._notifier.wait(heard.notifications, _pause(session), lambda: heard.primary)
-        self._seen = heard.notifications
-        look = await self._election._look(self._looks, session, lambda: not heard.primary)
-        leader = leader_in(look)
-        if leader is not None and not await self._lives(leader, session, self._notifier):
-            leader = None
-        self._looks._abandon()
-        if (look is None or not heard.primary) and session.connection.expects_daemon():
-            self._seen = -1
-            return self._known[0] if self._known else None
-        return leader
-
-    async def _lives(self, leader: Leader, session: Session, notifier: Notifier) -> bool:
-        """A dead process leaves the group and loses its locks by two messages, so wait a moment for the second.
-
-        A leader that has moved is not in the group yet either, and its new session may have the former number.
-        """
-        who, patience = (leader.node, leader.session), _pause(session)
-        while who not in notifier.heard.members:
-            holder = await self._holder_of(leader.term, session)
-            if holder is None:
-                return False
-            if holder.kept or (holder.node, holder.session) != who or patience.over:
-                break
-            await notifier.wait(notifier.heard.notifications, Deadline(LOOK_AGAIN_S))
-        return True
-
-    async def _until_news(self, session: Session, notifier: Notifier) -> None:
-        """Wait for a notification, or until this node's table does not show the known leader."""
-        known, heard = self._known[0] if self._known else None, notifier.heard
-        while not await notifier.wait(self._seen, FOREVER if known is None else heard.next_poll):
-            if known is not None and heard.next_poll.over:  # else another observer of this session has just polled
-                heard.next_poll = _pause(session)
-                if await self._holder_of(known.term, session) is None:
-                    notifier.notify_session()
-
-    async def _holder_of(self, term: int, session: Session) -> Holder | None:
-        """Return who holds this term, as this node knows it. It waits for a stalled daemon, as a look does."""
-        summary = await summary_of(session, self._election._key, FOREVER)
-        session.check_open()
-        return next((one for one in summary.holders if one.fence == term), None)
-
-
-def _pause(session: Session) -> Deadline:
-    return Deadline(session.channel.welcome.get("lease_us", 2_000_000) / 1e6 / LOOKS_PER_LEASE)
+    async def _observe(self, session: Session) -> HolderRow | None:
+        if session.has_former_daemon:
+            return await self._former.observe(session, self._known)
+        observer, needs_gap = self._observer, self._is_first or self._known is not None
+        while (picture := await observer.next_in(session, reports_outage=needs_gap)) is None:
+            if observer.is_cut_off and needs_gap:
+                if not session.connection.expects_daemon():
+                    return None
+                await pins.sleep(session, RETRY_S)  # a planned restart is no gap, unless it takes too long
+        return next((row for row in picture.holders.values() if "node" in row), None)
 
 
 class Election(ElectionBase[Term]):
@@ -641,7 +526,7 @@ class Election(ElectionBase[Term]):
         Raises:
             NotConnected: The daemon is unavailable.
         """
-        observer = Observer(self)
+        observer = Leaders(self)
         try:
             while True:
                 yield run(observer.next())
@@ -665,9 +550,11 @@ class _Turn(Block[Term | None]):
                 value.resign()
 
 
-def leader_in(look: LockHandle | None) -> Leader | None:
-    """Return the leader in the value block that a lock has just read."""
-    if look is None or not look.value_valid or len(look.value) < LEADER_HEAD.size:
-        return None
-    term, node, session = LEADER_HEAD.unpack_from(look.value)
-    return Leader(look.value[LEADER_HEAD.size :].decode(errors="replace"), term, node, session)
+def _is_published(held: LockHandle) -> bool:
+    """True if the grant has written this term into the value block. Beside a node of 0.7.0 it does not."""
+    row = leader_in(held)
+    return row is not None and row["fence"] == held.fence
+
+
+def _leader_from(row: HolderRow | None) -> Leader | None:
+    return None if row is None else Leader(row["label"], row["fence"], row["node"], row["session"])

@@ -4,6 +4,8 @@ The job holds its name in EX. The value block records the last successful run, a
 disks. The release writes the record, so the next holder sees either the old record or the new one. That is
 why a value block that a crashed holder has left invalid can still be trusted.
 
+A caller first reads the record without the lock, because most calls find the job done.
+
 An at-most-once job writes the record before it starts, marked as unfinished, and again when it has succeeded.
 
 Periods of whole days follow the caller's time zone, or else that of the record, so that all hosts agree on the day.
@@ -16,15 +18,17 @@ import logging
 import os
 import time
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from datetime import UTC, timedelta, tzinfo
 from typing import Any, TypeVar
 
-from dlm.client.session import inspection
+from dlm.client.session import inspection, refusals
 from dlm.client.session.flows import Claims
 from dlm.client.session.handle import H, LockHandle
 from dlm.client.session.held import Held
 from dlm.client.session.lock_client import LockClient
-from dlm.client.session.time_options import Keep
+from dlm.client.session.session import Session
+from dlm.client.session.time_options import Keep, checked_keep, checked_max_hold
 from dlm.errors import DLMError, InvalidRequest, LockTimeout, PermissionDenied
 from dlm.protocol.arguments import SMALL_VALUE
 from dlm.recipes import pins, zones
@@ -42,6 +46,8 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 #: The environment variable in which an in-memory test cluster says by how many seconds it has advanced the time.
 CLOCK_SHIFT = "DLM_TEST_CLOCK_SHIFT"
+
+LOOK_S = 0.05  #: for which even a try waits for the record. Other calls spend a tenth of their time on that
 
 _log = logging.getLogger("dlm")
 
@@ -68,14 +74,41 @@ class Attempt:
         self._started = self._now()
         self._previous_record = b""
         self._zone_name = "UTC"  #: for the record of this run
+        self.record = b""  #: the one in which ``finds_done`` has found the success
         self.warning = ""  #: set if the job is skipped although this period's run has not succeeded
 
     def _now(self) -> int:
         return round(self._clock() * 1e6)
 
+    async def finds_done(self, client: LockClient[Any], name: bytes, deadline: Deadline) -> bool:
+        """True if the current record shows a success in this period. This takes no lock.
+
+        Any other case is left to the lock, which waits in the right way, and gives the right error.
+        """
+
+        async def step(session: Session) -> bool:
+            if session.has_former_daemon or not session.window.has_room():
+                return False
+            session.window.room -= 1
+            patience_s = GRACE_S if deadline.timeout is None else min(max(deadline.timeout / 10, LOOK_S), GRACE_S)
+            limit = Deadline(patience_s)
+            reply = session.request("read", {"space": session.space, "name": name, "fact": True}, None, patience_s)
+            await session.driver.wait(reply.done, limit.rest(), reply)
+            found = reply.result
+            return bool(found and found["pinned"]) and self._shows_success(name, found["value"])
+
+        return await client._attempt(step, None, deadline, name, waits=True)
+
+    def _shows_success(self, name: bytes, record: bytes) -> bool:
+        with suppress(InvalidRequest):
+            if not is_unfinished(record) and not self._is_due(name, record):
+                self.record = record
+                return True
+        return False
+
     async def begin(self, held: LockHandle, deadline: Deadline) -> bool:
         """Return whether the job is due. If so, make sure first that its success can be recorded."""
-        if not self._is_due(held):
+        if not self._is_due(held.name, held.value):
             await pins.set_pin(held, True, deadline, only_asks=True)  # the record may be another user's, or old
             self._warn_if_unfinished(held)
             return False
@@ -162,7 +195,7 @@ class Attempt:
         return True
 
     async def _is_done_or_running(self, client: LockClient[Any], probe: LockHandle, late: LockTimeout) -> bool:
-        now, is_due = self._now(), self._is_due(probe)
+        now, is_due = self._now(), self._is_due(probe.name, probe.value)
         if not is_due and not is_unfinished(probe.value):
             return True
         info = await inspection.show(client, late.name, fresh=True)
@@ -184,7 +217,7 @@ class Attempt:
     async def _has_just_finished(self, probe: LockHandle) -> bool:
         """The holder has gone since the timeout. Read the record again, because its release may have written it."""
         await probe._convert(Mode.NL, TRY_PATIENCE_S)
-        if self._is_due(probe):
+        if self._is_due(probe.name, probe.value):
             return False
         self._warn_if_unfinished(probe)
         return True
@@ -201,10 +234,10 @@ class Attempt:
                 "killed, and is not repeated because the job runs at most once. To run it again, use dlm reset-once"
             )
 
-    def _is_due(self, held: LockHandle) -> bool:
-        job, now = f"job {name_text(held.name)!r}", self._now()
+    def _is_due(self, name: bytes, record: bytes) -> bool:
+        job, now = f"job {name_text(name)!r}", self._now()
         try:
-            last_run = decode_record(held.value)
+            last_run = decode_record(record)
         except ValueError:
             raise InvalidRequest(
                 f"{job}: another program has written the value block. Use another name; "
@@ -213,7 +246,7 @@ class Attempt:
             ) from None
         if last_run is not None and self._periods.is_implausible(last_run, now):
             raise InvalidRequest(
-                f"{job} last {one_line(name_text(held.value))}, but this host's clock shows {time_text(now)}. "
+                f"{job} last {one_line(name_text(record))}, but this host's clock shows {time_text(now)}. "
                 "Correct the wrong clock; if the record is wrong, remove it with dlm reset-once",
                 code="clock",
             )
@@ -224,7 +257,7 @@ class Attempt:
             zone = self._requested.zone or (UTC if self._requested.offset else zones.of_host())
             self._periods = self._requested._replace(zone=zone)
             return True
-        recorded = self._requested._replace(zone=_recorded_zone(job, held.value))
+        recorded = self._requested._replace(zone=_recorded_zone(job, record))
         self._periods = self._requested if self._requested.zone else recorded
         if not self._periods.is_due(last_run, self._started):
             return False
@@ -315,15 +348,20 @@ async def _offer(
     if not callable(job):
         raise TypeError(f"job must be a function that takes the lock's handle, not {job!r}")
     claims.in_block, claims.kind = True, "job"
-    wait = period if timeout is None else timeout
-    deadline = Deadline(wait)
+    key, deadline = name_bytes(name), Deadline(period if timeout is None else timeout)
+    refusals.check_length(key)
+    checked_keep(keep), checked_max_hold(max_hold)  # also if no lock will be needed
+    held: H | None = None
     try:
-        request = client._acquire(claims, name, Mode.EX, wait, cache=False, keep=keep, max_hold=max_hold)
-        held = await pins.naming_disks(client, request)
+        if not await attempt.finds_done(client, key, deadline):
+            request = client._request_lock(
+                claims, key, Mode.EX, deadline, cache=False, keep=keep, max_hold=max_hold
+            )
+            held = await pins.naming_disks(client, request)
     except LockTimeout as late:
         if not await attempt.may_skip(client, late):
             raise
-    else:
+    if held is not None:
         if await attempt.begin(held, deadline):
             await _run(attempt, held, job, timeout, awaits)
             return True

@@ -13,12 +13,18 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from dlm.protocol.permits import SEMAPHORE_MARK
+from dlm.types.names import name_text
+from vsync.helpers.cpython import sha256
 
 if TYPE_CHECKING:
     from dlm.types.status import NameRow, Wait
 
 ELECTION, SEMAPHORE = "election", "semaphore"
 SUFFIXES = {ELECTION: b"/leader", SEMAPHORE: b"/permits"}
+#: The registrations of a registry hold ``NAME/registry``. Those of the workers that share shards hold
+#: ``NAME/shards``, and shard 0 is the permit ``NAME/shards/permits/0``.
+REGISTRY_SUFFIX, SHARDS_SUFFIX = b"/registry", b"/shards"
+_MAX_GROUP = 128  #: bytes in the name of a process group
 #: Of the NL lock that keeps a gate while a permit is taken. It has no node, and is above the session of a pin.
 ANCHOR_SESSION = 1 << 34
 _ANNOUNCEMENT_SIZE = 20  #: the bytes of term, node and session that a leader writes before its identity
@@ -44,6 +50,12 @@ def gate_of(name: bytes) -> bytes | None:
     """Return the name of the gate, if ``name`` has the form of a permit."""
     found = _PERMIT.fullmatch(name)
     return found[1] if found else None
+
+
+def group_of(space: str, kind: str, name: bytes) -> str:
+    """Return the process group in which release 0.7.0 wakes a recipe's observers. A long name becomes a digest."""
+    text = f"dlm:{space}:{kind}:{name_text(name)}"
+    return text if len(text.encode()) <= _MAX_GROUP else f"dlm:{sha256(text.encode()).hexdigest()}"
 
 
 def is_standby(wait: Wait) -> bool:

@@ -119,6 +119,16 @@ class LockRow(Holder):
     permit: NotRequired[int]  #: not in replies: the live page adds it to the holders of a semaphore
 
 
+class HolderRow(TypedDict):
+    """A holder as its observers see it."""
+
+    fence: int
+    label: str  #: of a leader: its identity
+    permit: NotRequired[int]  #: the number of a shard
+    node: NotRequired[int]  #: only of a leader, as is the next
+    session: NotRequired[int]
+
+
 class NameRow(TypedDict):
     """Of ``ls`` and ``show``. From ``mode`` on all is ``None`` if only another node knows it."""
 

@@ -108,8 +108,8 @@ def test_imports_run_downwards(path: Path) -> None:
 #: The parts of ``dlm.node``. Each imports only those before it.
 NODE = (
     "stop_phase", "jobs", "holders", "locks", "facts", "hold_limits", "failures", "lockspaces",
-    "inspection", "operators", "restarts", "memory_guard", "notices", "node", "transitions", "ordered_inputs",
-    "departure", "requests", "service",
+    "inspection", "observing", "operators", "restarts", "memory_guard", "notices", "node", "transitions",
+    "ordered_inputs", "departure", "requests", "service",
 )  # fmt: skip
 
 

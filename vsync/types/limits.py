@@ -11,9 +11,10 @@ from dataclasses import dataclass
 from vsync.errors import RequestFailed
 
 __all__ = [
-    "CONNECTIONS", "FREE_REQUESTS", "GREETING_S", "GROUPS", "KEPT_CONNECTIONS", "LOCKS", "LOCK_MEMORY", "MEMORY",
-    "MEMORY_PERCENTS", "MEMORY_RELIEF", "MESSAGES", "MESSAGE_BYTES", "POSTPONED", "READ_AHEAD", "REQUESTS",
-    "SLOW_S", "WATCHES", "Limit", "MemoryUse", "Shares", "account_of", "notable_percent", "user_of",
+    "CONNECTIONS", "FREE_REQUESTS", "GREETING_S", "GROUPS", "KEPT_CONNECTIONS", "LOCKS", "LOCK_MEMORY",
+    "LOCK_WATCHES", "MEMORY", "MEMORY_PERCENTS", "MEMORY_RELIEF", "MESSAGES", "MESSAGE_BYTES", "POSTPONED",
+    "READ_AHEAD", "REQUESTS", "SLOW_S", "WATCHES", "Limit", "MemoryUse", "Shares", "account_of", "notable_percent",
+    "user_of",
 ]  # fmt: skip
 
 
@@ -32,6 +33,7 @@ LOCK_MEMORY = Limit("bytes of lock memory", 8 << 30, 20 << 30)  #: ``LOCKS`` ord
 REQUESTS = Limit("waiting requests", 250_000, 1_000_000)
 GROUPS = Limit("bytes of group memberships", 700_000, 1_000_000)  #: all of a node must fit into one message
 WATCHES = Limit("group watches", 50_000, 100_000)
+LOCK_WATCHES = Limit("watches of elections, registries and shards", 10_000, 50_000)
 MEMORY = Limit("bytes in the buffers of slow connections", 256 << 20, 1 << 30)
 
 #: The defaults of the table ``[states]``: MiB of one replicated state, and MiB and number of those of one user.

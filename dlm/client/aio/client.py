@@ -22,6 +22,7 @@ from dlm.client.aio.driver import LoopLockDriver
 from dlm.client.aio.held import AsyncHeld, AsyncHeldAll, OnLost
 from dlm.client.aio.lock import AsyncLock, AsyncLockAll, AsyncReentrantLock
 from dlm.client.aio.recipes import AsyncBarrier, AsyncCounter, AsyncElection, AsyncSemaphore
+from dlm.client.aio.workers import AsyncRegistry, AsyncShards
 from dlm.client.base import ClientBase
 from dlm.client.session import inspection, refusals
 from dlm.client.session.connection import Connection, Dropped
@@ -248,6 +249,20 @@ class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll], ForTasks):
         arguments.
         """
         return AsyncElection(self, name, identity, keep, max_hold)
+
+    def registry(self, name: str | bytes, *, max_pause: Timeout = None, keep: Keep = None) -> AsyncRegistry:
+        """Return the registry ``name``, to register this program or to observe others.
+
+        See :meth:`dlm.Client.registry` for the arguments.
+        """
+        return AsyncRegistry(self, name, max_pause, keep)
+
+    def shards(self, name: str | bytes, count: int, *, max_pause: Timeout = None, keep: Keep = None) -> AsyncShards:
+        """Return ``count`` shards, which all workers with this name divide among themselves.
+
+        See :meth:`dlm.Client.shards` for the arguments.
+        """
+        return AsyncShards(self, name, count, max_pause, keep)
 
     def barrier(self, name: str | bytes, parties: int, timeout: Timeout = None) -> AsyncBarrier:
         """Return a barrier at which ``parties`` participants wait for each other.

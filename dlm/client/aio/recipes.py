@@ -13,7 +13,7 @@ from dlm.client.session.with_blocks import Entry
 from dlm.errors import LockLost
 from dlm.recipes.barrier import BarrierBase, Passage
 from dlm.recipes.counter import CounterBase
-from dlm.recipes.election import ElectionBase, Leader, Loop, Observer, TermBase, TermEndBase
+from dlm.recipes.election import ElectionBase, Leader, Leaders, Loop, TermBase, TermEndBase
 from dlm.recipes.semaphore import PermitBase, SemaphoreBase
 from vsync.flows.flow import Flow
 
@@ -129,7 +129,7 @@ class AsyncElection(ElectionBase[AsyncTerm]):
         Use it with ``async for``. ``None`` means that there is no leader, or that the node is not in the primary
         view. See :meth:`dlm.Election.changes` for the details and the exceptions.
         """
-        observer = Observer(self)
+        observer = Leaders(self)
         try:
             while True:
                 yield await observer.next()

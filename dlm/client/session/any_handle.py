@@ -297,11 +297,12 @@ class AnyHandle(ABC):
     def _interruption(self) -> LockLost:
         """Return the exception for work that ends while its handle is invalid or doubted."""
         part = ([part for part in self._parts if part._is_doubted] or self._parts)[0]
+        name, what = part._record.subject()
         text = (
-            f"the program has seen lock {name_text(part.name)!r} (fence {part.fence}) suspended, so the work "
+            f"the program has seen {what} (fence {part.fence}) suspended, so the work "
             "counts as unfinished; call wait_valid() to continue after a suspension, and use repr() in logs"
         )
-        return self._loss_error() or LockLost(text, name=part.name, fence=part.fence, reason=SUSPENDED)
+        return self._loss_error() or LockLost(text, name=name, fence=part.fence, reason=SUSPENDED)
 
     def _require_finished(self) -> None:
         """An inner use of a reentrant lock has ended. Raise what a release would raise, but keep the lock."""

@@ -61,7 +61,7 @@ class _Unused(Note):
             session, keeper = connection.session, connection.keeper
             if connection.closed or connection.on_state or session is None or session.foreign:
                 return None
-            has_handles = session.registered and not session.closed
+            has_handles = (session.registered or session.mirrors) and not session.closed
             if has_handles or keeper.locks or keeper.releasing:
                 return GRACE_S
             connection.watch.driver.spawn(connection.close)

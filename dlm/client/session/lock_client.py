@@ -338,7 +338,9 @@ class LockClient(Generic[H]):
         alive: list[Any] = [record.handle() for record in untold]  # first, because a release clears it
         pairs = [(held, record) for held, record in zip(alive, untold, strict=True) if not record.released]
         if handles := tuple([held or self._stand_in(record) for held, record in pairs]):
-            names = ", ".join(repr(name_text(handle.name)) for handle in handles)
+            names = ", ".join(
+                (record.title and record.title.text) or repr(name_text(record.name)) for _, record in pairs
+            )
             advice = "leave its block or release its handle first" if any(alive) else _DROPPED_ADVICE
             raise SessionLost(f"{names} was lost with the previous session: {advice}", handles=handles)
 

@@ -27,12 +27,14 @@ _no_output = logging.NullHandler()
 UNWRITTEN: set[_Queue] = set()  #: these are written at exit
 
 if TYPE_CHECKING:
+    from dlm.client.session.refusals import Title
 
     class _Queue(Protocol):
         def write(self) -> None: ...
 
     class _Lock(Protocol):
         name: bytes
+        title: Title | None
         is_loss_logged: bool
 
         @property
@@ -90,7 +92,8 @@ class LossLog:
             names = describe([(loss.lock, loss.fence) for loss in losses])
             fields = {"reason": losses[0].reason, "count": len(losses)}
             if len(losses) == 1:
-                _log.warning("lock %s was lost: %s", names, cause, extra=fields)
+                text = "%s was lost: %s" if losses[0].lock.title else "lock %s was lost: %s"
+                _log.warning(text, names, cause, extra=fields)
             else:
                 _log.warning("%d locks were lost: %s. They are %s", len(losses), cause, names, extra=fields)
 
@@ -115,7 +118,8 @@ def describe(locks: Sequence[tuple[_Lock, int]]) -> str:
     names = []
     for lock, fence in locks[:NAMES_PER_LINE]:
         space = "" if lock.space == "default" else f" of lockspace {lock.space!r}"
-        names.append(f"{name_text(lock.name)!r}{space}{f' (fence {fence})' if fence else ''}")
+        name = lock.title.text if lock.title else repr(name_text(lock.name))
+        names.append(f"{name}{space}{f' (fence {fence})' if fence else ''}")
     return ", ".join(names) + (f" and {len(locks) - len(names)} more" if len(locks) > len(names) else "")
 
 

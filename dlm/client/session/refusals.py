@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Any
+from typing import Any, NamedTuple
 
 from dlm import errors
 from dlm.client.session.owners.surroundings import in_event_loop, in_plain_pool, spawned_greenlet
@@ -49,12 +49,20 @@ LOST_TEXT = {
     "moved": "it had been moved out of its session",
 }
 STALLED = "this program stalled (it was stopped, got no CPU time, or held the GIL)"
+PAUSED = "it was not renewed within its max_pause: the program or its event loop was paused, or had no daemon"
 REMOTE_LEASE = (
     "the lease has expired: this program's event loop was blocked, or the node is unreachable or has no quorum"
 )
 
 
-def lost(name: bytes, fence: int, reason: str, why: str = "", is_final: bool = False) -> errors.LockLost:
+class Title(NamedTuple):
+    """What people call a lock that is internal to a recipe."""
+
+    name: bytes  #: of the recipe
+    text: str  #: such as "permit 2 of the semaphore 'licences'"
+
+
+def lost(what: bytes | Title, fence: int, reason: str, why: str = "", is_final: bool = False) -> errors.LockLost:
     """Return the exception for a handle that is not valid because of ``reason``. ``why`` is its ``cause``.
 
     ``is_final`` says that the lock is being released. That does not change the exception's type.
@@ -62,7 +70,8 @@ def lost(name: bytes, fence: int, reason: str, why: str = "", is_final: bool = F
     kind = errors.LockSuspended if reason == "lease" else errors.LockLost
     why = why or LOST_TEXT.get(reason, reason)
     verb = "is suspended" if reason == "lease" and not is_final else "was lost"
-    return kind(f"lock {name_text(name)!r} (fence {fence}) {verb}: {why}", name=name, fence=fence, reason=reason)
+    name, text = what if isinstance(what, Title) else (what, f"lock {name_text(what)!r}")
+    return kind(f"{text} (fence {fence}) {verb}: {why}", name=name, fence=fence, reason=reason)
 
 
 def result(reply: Reply, name: bytes = b"", timeout: float | None = None, blocks: bool = True) -> Any:
@@ -168,6 +177,14 @@ def in_recipe_terms(late: errors.LockTimeout, name: bytes, wanted: str) -> None:
         if str(late).startswith(before):
             late.args = (own + str(late).removeprefix(before),)
     late.name = name
+
+
+def in_terms_of(error: errors.DLMError, inner: bytes, title: Title) -> None:
+    """Let any exception about the lock ``inner`` name its recipe instead."""
+    if str(error).startswith(before := f"lock {name_text(inner)!r}"):
+        error.args = (title.text + str(error).removeprefix(before),)
+    if isinstance(error, errors.LockError) and error.name == inner:
+        error.name = title.name
 
 
 def with_holders(late: errors.LockTimeout, failed: BaseException | None, what: str = "") -> errors.LockTimeout:

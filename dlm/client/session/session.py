@@ -66,6 +66,7 @@ class Session(BaseSession):
         self.recoveries: dict[str, list[Any]] = defaultdict(list)  #: by lockspace: pushed, and not taken yet
         self.counts: set[Reply] = set()  #: unanswered additions; closing the session would hide their outcome
         self.counts_ended = False  #: the node applies no unanswered addition; read it in ``root``
+        self.mirrors: dict[int, Callable[[Any], None]] = {}  #: by number: who gets the pushes of each watch
         self.shared: dict[str, Any] = {}  #: what recipes have once for each session
         if connection.moves and connection.keep is None and "auto_keep" in channel.welcome.get("features", ()):
             self.seed = connection.random_bytes(SECRET_BYTES)
@@ -156,6 +157,10 @@ class Session(BaseSession):
             record.end_dropped_whole()
 
     def _on_push(self, kind: str, data: Any) -> None:
+        if kind == "watched":  # no lock has changed
+            if (mirror := self.mirrors.get(data["w"])) is not None:
+                mirror(data)
+            return
         if kind == "blocking":
             self.cache.end(data["h"])
             if (record := self.registered.get(data["h"])) is not None:
@@ -293,10 +298,10 @@ def needs_lease(session: BaseSession, connection: Dialer[Any]) -> bool:
     return False
 
 
-def worth_until(session: BaseSession) -> int | None:
-    """Return when the next kept lock expires, or else when one would. ``None``: there is no lock and no request."""
+def worth_until(session: Session) -> int | None:
+    """Return when the next kept lock expires, or else when one would. ``None``: no lock, request or watch."""
     keeper, now = session.keeper, session.clock_us()
-    if not (session.registered or keeper.locks or keeper.releasing):
+    if not (session.registered or keeper.locks or keeper.releasing or session.mirrors):
         return None
     expiries = [_expiry(kept) for kept in keeper.locks.copy().values() if kept.keep_us and not kept.lost]
     last_lease = max(session.channel.last_deadlines.copy().values(), default=0)

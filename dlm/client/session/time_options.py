@@ -10,11 +10,11 @@ from vsync.helpers.timeouts import MAX_SECONDS
 Keep = bool | float | timedelta | None  #: see ``dlm.Client``
 
 
-def checked_max_hold(max_hold: Timeout) -> float | None:
-    """Return the argument ``max_hold`` in seconds, or ``None``. Raises ``ValueError`` or ``TypeError``."""
+def checked_max_hold(max_hold: Timeout, argument: str = "max_hold") -> float | None:
+    """Return a hold limit in seconds, or ``None``. Raises ``ValueError`` or ``TypeError``."""
     if max_hold is None:
         return None
-    text = f"max_hold must be None, or a time above 0 and up to {MAX_SECONDS} seconds, not {max_hold!r}"
+    text = f"{argument} must be None, or a time above 0 and up to {MAX_SECONDS} seconds, not {max_hold!r}"
     if isinstance(max_hold, bool):
         raise TypeError(text)
     try:

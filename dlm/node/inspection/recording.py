@@ -19,7 +19,7 @@ from typing import Any
 from dlm.node.locks.handles import Sessions
 from dlm.table import constants
 from dlm.table.copies.recording import message_row, word_row
-from dlm.table.copies.surviving_state import HeldMessage, all_upgraded, summaries_of
+from dlm.table.copies.surviving_state import HeldMessage, all_publish, all_upgraded, summaries_of
 from dlm.table.copies.table_copy import Replica
 from dlm.table.messages import Message
 from dlm.table.snapshot import StateCopy
@@ -78,6 +78,7 @@ class Recorders:
             "position": table.applied,
             "every": constants.MARK_EVERY,
             "now": table.now,
+            "publishes": table.context.publishes,
         }
 
     def full(self, session: int) -> bool:
@@ -166,8 +167,9 @@ class Recorders:
         """A primary view that the table is about to be carried into."""
         if not self.open:
             return
+        rules = True, all_upgraded(view), all_publish(view)  # True: today's rules for fencing tokens
         lives = [
-            (node, tuple(summary.admitted), summary.split, True, all_upgraded(view))  # True: today's rules
+            (node, tuple(summary.admitted), summary.split, *rules)
             for node, (_, summary) in summaries_of(view).items()
         ]
         members = [tuple(member) for member in view.members]

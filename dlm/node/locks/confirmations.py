@@ -156,7 +156,7 @@ class Confirmations:
     # -- releases
 
     def released(self, handle: Handle) -> None:
-        """Reply to a release. If it has written a value block, wait until all members have that."""
+        """Reply to a release. If it has written a value block or has observers, wait until all members have it."""
         table = self._replica.table
         wrote = handle.writes and table.history.last_write == table.applied
         facts = table.facts
@@ -164,7 +164,7 @@ class Confirmations:
         if needed > facts.confirmed:
             reply = partial(self._confirm_write, handle.session, handle.unlock_rid)
             self.reply_when_stored(handle.session, handle.unlock_rid, reply, needed)
-        elif wrote and table.applied > self._replica.replay_log.stable:
+        elif (wrote or handle.label is not None) and table.applied > self._replica.replay_log.stable:
             reply = partial(self._confirm_write, handle.session, handle.unlock_rid)
             self._deferred.wrote(table.applied, handle.session, handle.unlock_rid, self._replica.now, reply)
             self._host.ask_receipts()

@@ -137,6 +137,8 @@ class ParkedLocks:
         overdue, resource = index.overdue, index.parked[lock]
         if lock not in overdue.locks:
             overdue.add(lock, resource, since)
+            if on_touch := self._replica.table.history.on_touch:  # a watch expires it, as a request would
+                on_touch(resource.name)
         elif since < overdue.since.get(lock, since):
             overdue.since[lock] = since
             overdue.since.move_to_end(lock)

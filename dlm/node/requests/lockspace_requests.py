@@ -56,6 +56,7 @@ def _close(service: LockNode, session: int, rid: int, args: Args) -> None:
     if service.sessions[session].kept or service.sessions[session].tickets:
         backlog.start(service.kept.release(session, prefix_of(name)))
     backlog.then(partial(service.lockspaces.close, session, rid, name))
+    backlog.then(partial(service.watches.review_session, session))
 
 
 def _release(service: LockNode, session: int, rid: int, args: Args) -> None:

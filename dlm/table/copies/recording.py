@@ -6,12 +6,12 @@ begins with one of the words below. A file may end anywhere, because a recorder 
 
 | record | |
 |---|---|
-| head | map: node, cluster, position, every (positions between marks), now |
+| head | map: node, cluster, position, every (positions between marks), now, publishes |
 | table | a piece of the snapshot |
 | message | now, node, incarnation, kind, membership's ring, serial, body |
 | view | now, view, members, who continues, (node, membership's ring, split, knows the present rules, |
-| | ``all_upgraded``) of the entries, messages before it, and behind it; under policy ``manual`` also the |
-| | node list and the stored voters, which tell who is a guest |
+| | ``all_upgraded``, ``all_publish``) of the entries, messages before it, and behind it; under policy ``manual`` |
+| | also the node list and the stored voters, which tell who is a guest |
 | mark | position, value (``dlm.table.checksum``) |
 | end | position, digest of the table, reason |
 
@@ -44,9 +44,10 @@ from vsync.quorum.counted_node_list import node_list_of
 from vsync.store.copies import Announcement
 from vsync.types.node_list import NodeList
 from vsync.types.views import NO_RING, Entry, Member, QuorumResult, RingId, View
+from vsync.wire.versions import PUBLISHES_HOLDERS, RELEASE_ASIDE
 
 MAGIC = b"dlmrec"
-VERSION = 5
+VERSION = 6
 LONGEST = 1 << 26  #: bytes of one record
 
 Row = Sequence[Any]
@@ -69,8 +70,10 @@ def _view_from(ring: Row, members: Iterable[Row], memberships: Iterable[Row]) ->
     entries = {}
     for node, admitted, split, *more in memberships:
         said = {TAG: StateSummary(admitted=RingId(*admitted), split=split).encode()}
-        if any(more[1:]):
+        if any(more[1:2]):
             said[FACTS_ASIDE] = Announcement(None, True, True).encode()
+        if any(more[2:]):
+            said[RELEASE_ASIDE] = PUBLISHES_HOLDERS
         entries[node] = Entry(incarnation[node], NO_RING, 1, said)
     return View(RingId(*ring), present, (), (), QuorumResult(True), False, "recorded", entries, NO_RING)
 
@@ -157,6 +160,7 @@ class Replay:
             text = f"{where}: the initial table is corrupt ({damage}), so nothing can be replayed"
             raise RecordingError(text) from damage
         self.table.history.resize(1 << 20)
+        self.table.context.publishes = bool(self.head.get("publishes"))
         self.began = self.table.applied
         self.problems: list[str] = []
         self.marks = 0  #: marks that were compared

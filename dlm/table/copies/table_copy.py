@@ -34,6 +34,7 @@ from dlm.table.copies.surviving_state import (
     Recovered,
     StateSummary,
     ViewDecision,
+    all_publish,
     decide_view,
     primary_view,
     summaries_of,
@@ -291,6 +292,8 @@ class Replica:
         self.table.history.resize(self._history)
         self.complete = full
         self.joiner = None if full else Joiner(view.id, self.me, self.now)
+        if self.joiner is not None:
+            self.joiner.table.context.publishes = all_publish(view)
         self.replay_log.begin(self.table.applied)
 
     def restore(self, view: View, saved: SavedTable) -> Iterator[int]:

@@ -63,7 +63,7 @@ def raise_token(resource: Resource, key: Key, fence: int) -> None:
 def park(resource: Resource, lock: Lock, why: str) -> None:
     """Take a kept lock from its session. Its new key names this one parking (M3). The caller scans the queues."""
     assert lock.kept is not None
-    _move(resource, lock, (NOBODY, lock.kept.move + 1, lock.fence), lock.pid, lock.program, "parked", why)
+    _move(resource, lock, (NOBODY, lock.kept.move + 1, lock.fence), *lock.requester[:2], "parked", why)
 
 
 def resume(resource: Resource, op: Op, out: LockEffects) -> None:

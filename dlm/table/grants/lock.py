@@ -7,6 +7,7 @@ from enum import IntEnum
 from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
+from dlm.protocol.labels import label_in, program_in
 from dlm.protocol.modes import CONFLICTING, CR, CW, EX, NL, NONE, NOTIFY, PERSISTENT, PR, PW
 
 if TYPE_CHECKING:
@@ -106,7 +107,7 @@ class Requester(NamedTuple):
     """Who has asked for a lock. Locks with the same requester share one object."""
 
     pid: int
-    program: str
+    signature: str  #: the program, and the lock's label (``dlm.protocol.labels``)
     xid: int  #: the transaction it belongs to, 0 if none
     owner: int  #: which part of the session asked; 0: the session itself
     waiter: Key  #: whose waits the deadlock search follows: a transaction, or a part of a session
@@ -162,7 +163,12 @@ class Lock:
     @property
     def program(self) -> str:
         """The program that asked for the lock."""
-        return self.requester.program
+        return program_in(self.requester.signature)
+
+    @property
+    def label(self) -> str:
+        """What the lock tells its observers; usually nothing."""
+        return label_in(self.requester.signature)
 
     @classmethod
     def asked_for(cls, op: Op, now: int) -> Lock:

@@ -91,9 +91,8 @@ def _anchor(table: TableState, gate: Resource, size: Size) -> Lock | None:
 def _grant(table: TableState, permit: Resource, asked: Lock, out: Effects) -> None:
     table.vacant.pop(permit.name, None)
     out.append(PermitChosen(asked.key, permit.name))
-    permit.lock(
-        Lock(asked.key, EX, VALBLK, None, asked.pid, asked.program, table.now, 0, asked.requester.owner), out
-    )
+    pid, signature, _, owner, _ = asked.requester
+    permit.lock(Lock(asked.key, EX, VALBLK, None, pid, signature, table.now, 0, owner), out)
 
 
 def _shared(table: TableState, key: bytes, out: Effects) -> Resource | None:
@@ -172,9 +171,8 @@ def _scan(table: TableState, gate: Resource, out: Effects) -> None:
 def review_all(table: TableState) -> Iterator[int]:
     """Steps of a job: members were removed. Their permits must not wait for a deferred change (N3)."""
     for gate in _anchored_gates(table):
-        bits = _bits(gate.locks[ANCHOR])
-        table.freed += [permit_name(gate.name, number) for number in range(bits.bit_length()) if bits >> number & 1]
-        yield ITEM_COST + bits.bit_length()
+        table.freed += [permit_name(gate.name, number) for number in taken_numbers(gate)]
+        yield ITEM_COST + _bits(gate.locks[ANCHOR]).bit_length()
 
 
 def _anchored_gates(table: TableState) -> Iterator[Resource]:
@@ -216,6 +214,12 @@ def _is_permit(lock: Lock) -> bool:
 
 
 # -- the bits of an anchor
+
+
+def taken_numbers(gate: Resource) -> list[int]:
+    """Return the numbers of a semaphore's permits that have their bit."""
+    bits = _bits(gate.locks[ANCHOR]) if ANCHOR in gate.locks else 0
+    return [number for number in range(bits.bit_length()) if bits >> number & 1]
 
 
 def _bits(anchor: Lock) -> int:

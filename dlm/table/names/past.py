@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from dlm.protocol.labels import program_in
 from dlm.protocol.modes import NONE
 from dlm.table.names.history import PLACEMENTS, Event, Held, Past, _holders, _people, plain
 from dlm.table.state import TableState
@@ -47,7 +48,7 @@ def _before(past: Past, event: Event) -> Past:
     if mode == NONE:
         holders.pop(who, None)
     else:
-        holders[who] = Held(mode, fence, pid, program)
+        holders[who] = Held(mode, fence, pid, program_in(program))
     return past._replace(holders=holders)
 
 

@@ -4,6 +4,8 @@ A confirmed change is on one disk of each quorum, so the highest position that a
 confirmed before the question. No later view can have confirmed anything by then, because a member that has left
 this view does not answer.
 
+Other services use the same round trip only to learn that no later view had begun (``Host.confirm_view``).
+
 Any quorum will do, so a node asks only the members whose answers came first last time. That halves the frames.
 """
 
@@ -20,6 +22,7 @@ ASK_ALL_US = 2_000  #: If those members have not answered by then, the others ar
 ASK_ALL_EVERY = 100  #: So many questions apart, all are asked from the start, because others may be quicker by now.
 
 Action = Callable[[], None]
+Check = Callable[[bool], None]  #: gets True when a quorum has answered, and False if the view ends first
 
 
 class Reads:
@@ -34,13 +37,27 @@ class Reads:
         self._answers: dict[int, int] = {}  # by member, this one first: what it has stored
         self._new: list[Action] = []
         self._asked: list[Action] = []
+        self._new_checks: list[Check] = []
+        self._asked_checks: list[Check] = []
         self.answered: deque[tuple[int, list[Action]]] = deque()  #: each with the position that it must see
 
     def add(self, action: Action, now: int) -> None:
         """``release`` will call it."""
         self._new.append(action)
-        if not self._asked:
+        if self.due is None:
             self._ask(now)
+
+    def confirm_view(self, done: Check, now: int) -> None:
+        """Call ``done`` after the next round trip, whatever the disks have."""
+        self._new_checks.append(done)
+        if self.due is None:
+            self._ask(now)
+
+    def end(self) -> None:
+        """This node leaves the view."""
+        checks, self._asked_checks, self._new_checks = self._asked_checks + self._new_checks, [], []
+        for done in checks:
+            done(False)
 
     def release(self, confirmed: int) -> None:
         """Call the actions for which this position is enough."""
@@ -54,7 +71,7 @@ class Reads:
 
     def on_answer(self, node: int, answer: Answer, now: int) -> None:
         """Count an answer."""
-        if answer.number == self._number and self._asked:
+        if answer.number == self._number and self.due is not None:
             self._answers[node] = answer.stored
             self._count(now)
 
@@ -66,6 +83,7 @@ class Reads:
 
     def _ask(self, now: int) -> None:
         self._asked, self._new, self._answers = self._new, [], {self._me: self._store.reported}
+        self._asked_checks, self._new_checks = self._new_checks, []
         self._number += 1
         members = self._quickest if self._number % ASK_ALL_EVERY else self._others
         self.due = now + (ASK_ALL_US if len(members) < len(self._others) else REPAIR_US)
@@ -76,10 +94,14 @@ class Reads:
         if not self._store.is_quorum(frozenset(self._answers)):
             return
         position = max(1, *self._answers.values())  # the view's first position stands for all earlier views
-        self.answered.append((position, self._asked))
-        self._asked, self.due, self._quickest = [], None, tuple(self._answers)[1:]
-        if position > self._store.confirmed:
-            self._store.listen()
-            self._store.expect(position)
-        if self._new:
+        actions, checks = self._asked, self._asked_checks
+        self._asked, self._asked_checks, self.due, self._quickest = [], [], None, tuple(self._answers)[1:]
+        if actions:
+            self.answered.append((position, actions))
+            if position > self._store.confirmed:
+                self._store.listen()
+                self._store.expect(position)
+        if self._new or self._new_checks:
             self._ask(now)
+        for done in checks:
+            done(True)

@@ -40,6 +40,7 @@ if TYPE_CHECKING:
     from dlm.client.session.core.lock_record import Record, Unlock
 
 SERVICE = "dlm"
+FORMER_DAEMON = "0.7."  #: how the version of the last release begins
 MARGIN_S = 0.05  #: the node counts a timeout; the client begins to doubt so long after it
 _HEARD_US = 1_500_000  #: less than a try waits for its node, and more than the pause between two renewals
 _CLIENT_FAULTS = frozenset({"slow", "protocol"})  #: codes with which a running daemon closes a local session
@@ -106,6 +107,8 @@ class BaseSession:
         self.window = Window(channel, driver, self.clock_us, SERVICE)
         self._probes: dict[str, Reply] = {}  #: the latest one of each lockspace
         self._closed: str | None = None
+        #: It knows neither identities, labels, reads nor watches.
+        self.has_former_daemon = str(channel.welcome.get("version")).startswith(FORMER_DAEMON)
 
     def within(self, space: str, value_limit: int = VALUE_LIMIT) -> Self:
         """Return a view of this session for the names of another lockspace."""
