@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 from typing import Any
 
+from dlm.client.session.connection import Connection
 from dlm.client.session.core import renewals
 from dlm.client.session.core.lock_record import Record
 from dlm.client.session.core.states import SUSPENDED
@@ -22,7 +23,6 @@ from dlm.client.session.time_options import Keep, checked_keep, checked_max_hold
 from dlm.recipes.observing import require_labels
 from dlm.types.locks import Mode
 from vsync.flows.deadline import Deadline, Timeout
-from vsync.flows.flow import Driver
 from vsync.types.timing import default_keep
 
 RENEWALS = 10  #: in one ``max_pause``, so a pause of nine tenths of it is survived
@@ -76,14 +76,16 @@ async def _default_pause(session: Session) -> float:
 class Renewer:
     """Renews the hold limits of one worker's locks. Any thread may add or remove one."""
 
-    def __init__(self, driver: Driver) -> None:
+    def __init__(self, connection: Connection) -> None:
+        self._connection = connection
         self._records: dict[Record, None] = {}
-        self._due = Deadline(0)
-        self._wake = driver.worker("dlm-renewals", self._renew)
+        self._due_us = 0
+        self._wake = connection.driver().worker("dlm-renewals", self._renew)
 
     def add(self, held: LockHandle) -> None:
         """Renew a lock that has just been granted."""
         self._records[held._record] = None
+        self._connection.on_clock[self] = self._renew
         self._wake()
 
     def remove(self, held: LockHandle) -> None:
@@ -94,14 +96,17 @@ class Renewer:
 
     def _renew(self) -> float | None:
         """The check also notices a limit that has expired during a pause, and wakes those who wait for a loss."""
-        if not (records := self._records.copy()):
+        if not self._records:
+            self._connection.on_clock.pop(self, None)
+        if not (records := list(self._records.copy())):
             return None
-        if self._due.over:
-            self._due = Deadline(min([record.limit.us for record in records if record.limit]) / 1e6 / RENEWALS)
+        self._connection.on_clock[self] = self._renew  # ``add`` may have come between the two tests
+        if (now := records[-1].session.clock_us()) >= self._due_us:
+            self._due_us = now + min([record.limit.us for record in records if record.limit]) // RENEWALS
             for record in records:
                 if not record.released and record.loss_now() in (None, SUSPENDED):
                     renewals.renew(record)
-        return self._due.rest()
+        return (self._due_us - now) / 1e6
 
 
 class Setbacks:

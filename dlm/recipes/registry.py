@@ -115,7 +115,7 @@ class Registered:
         self.fields = fields  #: what its label should say. It is replaced, and never changed
         self._options, self._key, self._title = options, key, title
         self._driver = options.client._connection.driver()
-        self.renewer = Renewer(self._driver)
+        self.renewer = Renewer(options.client._connection)
         self.has_begun = False
         self._published: dict[str, Any] | None = None  # the ``fields`` of the lock that it holds
         self._failure: DLMError | None = None  # of the last attempt

@@ -115,6 +115,8 @@ class Connection(LockDialer[Session]):
         self.observer: Observer | None = None  #: see ``observe``
         self.keeper.on_poll = self.follow_levels
         self.pollers: set[object] = set()  #: the calls that wait for a suspended lock
+        #: By owner: what has to be done when the node of a test cluster has moved its clock.
+        self.on_clock: dict[object, Callable[[], object]] = {}
         self.server_start = ServerStart(NotConnected)
         #: For each open ``with client`` block, the locks that were requested in it, by number.
         self.block_records: dict[ClientBlock, dict[int, Record]] = {}

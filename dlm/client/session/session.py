@@ -177,6 +177,8 @@ class Session(BaseSession):
             self.gives_tickets = bool(data.get("tickets")) and not self.is_remote
             self.keeper.news(self)
         elif kind == "clock":
+            for follow in self.connection.on_clock.copy().values():
+                follow()
             self.keeper.follow_clock(self)
         elif kind == "kept":
             self.keeper.keeps.kept_by_node(self, data)

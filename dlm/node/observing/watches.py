@@ -243,6 +243,7 @@ class Watches:
                 self._make_due(topic)
         if self._delayed and now >= self._retry_at:
             self._due |= self._delayed
+            self._delayed.clear()
         left = turn_budget.TURN_BUDGET
         for topic in list(self._due):
             if left <= 0:

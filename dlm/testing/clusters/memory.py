@@ -358,7 +358,7 @@ class IdleTime:
             self._resumes_at = now + MARGIN_US + max((each.lease for each in timings), default=0)
         if now < self._resumes_at or not all(self._is_idle(host, hosts) for host in hosts):
             return 0
-        end = min(until, now + LONGEST_SKIP_US, *map(_service_deadline, hosts))
+        end = min(until, now + LONGEST_SKIP_US, *map(_service_deadline, hosts), *_renewal_times(hosts))
         return max(0, end - now - _rotations_us(hosts))
 
     def skip(self, interval: int) -> None:
@@ -385,6 +385,14 @@ class IdleTime:
 
 def _rotations_us(hosts: list[Host]) -> int:
     return ROTATIONS * max((host.core.engine.timing.hold for host in hosts), default=0)
+
+
+def _renewal_times(hosts: list[Host]) -> Iterator[int]:
+    """Yield the true times by which clients must get a turn, to renew their registrations and shards."""
+    for host in hosts:
+        for handle in cast(DlmService, host.core.by_name["dlm"]).sessions.busy():
+            if handle.label and handle.hold_until:
+                yield host.true_time((host.clock() + handle.hold_until) // 2)
 
 
 def _service_deadline(host: Host) -> int:
