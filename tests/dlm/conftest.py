@@ -41,6 +41,12 @@ def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture
+def as_beside_0_7(monkeypatch: pytest.MonkeyPatch) -> None:
+    """New sessions take their daemon for one of 0.7.0, and so behave like the library of that release."""
+    monkeypatch.setattr("dlm.client.session.core.base_session.FORMER_DAEMON", "")
+
+
+@pytest.fixture
 def in_thread() -> Callable[[Callable[[], Any]], InThread]:
     return InThread
 

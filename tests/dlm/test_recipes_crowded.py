@@ -137,4 +137,5 @@ def test_the_callers_of_a_periodic_job_wait_without_requests(crowd, name):
         crowd.wait_until_queued(name, SIZE)
         assert crowd.traffic.work() <= 2 * SIZE
     assert sorted(crowd.results()) == [False] * (SIZE - 1) + [True]
-    assert crowd.traffic.work() <= 3 * SIZE
+    assert crowd.traffic.count("read") <= SIZE
+    assert crowd.traffic.work() - crowd.traffic.count("read") <= 3 * SIZE

@@ -15,7 +15,7 @@ from dlm.protocol import idle_page
 from dlm.protocol.modes import EX
 from dlm.protocol.permits import Size
 from dlm.recipes import counter, election, semaphore
-from dlm.recipes.notifier import Membership
+from dlm.recipes.former_release import Membership
 from dlm.tooz_driver.encoding import Record
 from tests.fuzz.freezing import frozen
 from tests.fuzz.network_targets import ordered_messages

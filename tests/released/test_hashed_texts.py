@@ -15,8 +15,8 @@ from pathlib import Path
 import pytest
 
 from dlm.protocol.keep_secrets import ticket_of
-from dlm.recipes.notifier import group_of
 from dlm.tooz_driver import encoding
+from dlm.types.recipe_names import group_of
 from tests.released.cluster import SIXTH
 from vsync.cluster.keystore.folder import Folder
 from vsync.cluster.management.certificates import invitation_secret, member_secret, pin_of

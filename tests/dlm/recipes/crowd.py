@@ -10,7 +10,7 @@ import msgpack
 import dlm
 from dlm.client.session.core.base_session import Window
 from dlm.client.session.session import Session
-from dlm.recipes.notifier import Membership
+from dlm.recipes.former_release import Membership
 from tests.waiting import until
 
 SIZE = 200
@@ -39,6 +39,8 @@ class Traffic:
             return count(session, verb, lambda: request(session, verb, args, *more))
 
         def counted_add(window, unsent):
+            if not unsent.records:  # only a turn; its caller sends the request
+                return add(window, unsent)
             return count(unsent.records[0].session, unsent.verb, lambda: add(window, unsent))
 
         def counted_push(membership, kind, data):

@@ -10,13 +10,20 @@ from typing import Any
 import pytest
 
 import dlm
-from dlm.recipes.election import LEADER_HEAD, Election, Leader, Term
-from dlm.recipes.notifier import Notifier
+from dlm.protocol.labels import LEADER_HEAD
+from dlm.recipes.election import Election, Leader, Term
+from dlm.recipes.former_release import FormerObserver
 from tests.waiting import until
 
 InThread = Callable[[Callable[[], Any]], Any]
 Check = Callable[[dlm.Client, str], None]
 LONG_S = 20.0
+
+
+@pytest.fixture(autouse=True, params=["today", "beside 0.7"])
+def each_way(request: pytest.FixtureRequest) -> None:
+    if request.param != "today":
+        request.getfixturevalue("as_beside_0_7")
 
 
 class Candidate:
@@ -211,6 +218,7 @@ def test_a_former_leader_leads_no_more(three: Any, name: str) -> None:
         until(lambda: watching.election(name).leader() is None, "nobody leads")
 
 
+@pytest.mark.parametrize("each_way", ["beside 0.7"], indirect=True)
 def test_observers_believe_only_who_is_there(three: Any, name: str, in_thread: InThread) -> None:
     """The news that a process has died may come before the end of its locks."""
     locks = three.client("a")
@@ -227,10 +235,11 @@ def test_a_resignation_that_meets_the_election(
 ) -> None:
     election = three.client("a").election(name)
 
-    def resigned_meanwhile(_: Notifier) -> None:
+    def resigned_meanwhile(*args: Any) -> Term:
         election._resigned += 1  # by a thread that does not see the term yet
+        return Term(*args)
 
-    monkeypatch.setattr(Notifier, "notify", resigned_meanwhile)
+    monkeypatch.setattr(election, "_term_class", resigned_meanwhile)
     with pytest.raises(dlm.LockCancelled):
         election.campaign(LONG_S)
     nothing_left(three.client("a"), name)
@@ -255,22 +264,29 @@ def test_a_loss_before_the_loop_is_entered_is_no_end(
     assert len(tries) == 2
 
 
-def test_observing_is_silent_while_nothing_changes(three: Any, name: str, in_thread: InThread) -> None:
+@pytest.mark.parametrize("each_way", ["beside 0.7"], indirect=True)
+def test_observing_is_silent_while_nothing_changes(
+    three: Any, name: str, in_thread: InThread, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Comings and goings of others are no reason to ask again."""
     locks = three.client("a")
     election = locks.election(name)
     watcher = Observer(election, in_thread)
     assert watcher.next() is None
-    asked = []
-    look = election._look
-    election._look = lambda *args: asked.append(1) or look(*args)  # type: ignore[method-assign]
+    asked, look = [], FormerObserver._look
+
+    def counted(self: FormerObserver, session: Any, *args: Any) -> Any:
+        asked.extend([1] * (session.connection is locks._connection))
+        return look(self, session, *args)
+
+    monkeypatch.setattr(FormerObserver, "_look", counted)
     for node in "bc":
         other = Observer(three.client(node).election(name), in_thread)
         assert other.next() is None
     three.end_clients()
     with pytest.raises(dlm.NotConnected):
         watcher.thread.outcome()
-    assert len(asked) <= 2  # for the clients that ended; not for the two that came
+    assert len(asked) <= 3  # for the node's first push and the clients that ended; not for the two that came
 
 
 def test_two_in_one_client_share_the_bell(three: Any, name: str, in_thread: InThread) -> None:

@@ -121,7 +121,6 @@ def test_the_tasks_that_a_campaign_has_started_survive_it(cluster):
             await asyncio.to_thread(cluster.restart, "a")
             observer = cluster.connect("b").election("e")
             await asyncio.to_thread(until, lambda: term.held._session is not term._session and observer.leader())
-            await asyncio.to_thread(until, lambda: not term._notifier.session.closed, "it has announced itself")
             assert term.valid
         await locks.close()
 

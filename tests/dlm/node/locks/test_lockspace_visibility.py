@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from dlm.protocol.modes import EX
-from dlm.recipes.notifier import group_of
 from dlm.types.deadlock import cycle_from, cycle_text
+from dlm.types.recipe_names import group_of
 from dlm.types.why import Why
 from tests.dlm.told import done
 from tests.dlm.two_nodes import TwoNodes

@@ -9,7 +9,7 @@ from unittest import mock
 import pytest
 
 import vsync
-from dlm.recipes.notifier import group_of
+from dlm.types.recipe_names import group_of
 from tests.live.cores import Cores
 from tests.vsync.group_bus import Bus, packed
 from tests.vsync.running import alone

@@ -8,6 +8,7 @@ import sys
 
 import pytest
 
+from dlm.recipes.former_release import FormerObserver
 from tests.dlm.client.fakes import InThread
 from tests.dlm.client.session.restarts.site import LONG_S, Site
 from tests.waiting import until
@@ -91,30 +92,30 @@ def test_observers_hear_that_a_term_was_broken(site):
     assert InThread(lambda: next(changes)).outcome() is None
 
 
-def test_a_restart_is_no_gap_if_the_quorum_returns_just_after_a_look_has_stopped(site, monkeypatch):
+def test_a_restart_is_no_gap_if_the_quorum_returns_just_after_a_look_has_stopped(site, monkeypatch, as_beside_0_7):
     term, locks = site.local("a").election("quick").campaign(), site.local("b")
-    election = locks.election("quick")
-    changes, look, looks = election.changes(), election._look, []
+    changes, look, looks = locks.election("quick").changes(), FormerObserver._look, []
     assert next(changes).term == term.fence
 
     async def stopped_once(*args):
         looks.append(args)
         return await look(*args) if len(looks) > 1 else None
 
-    monkeypatch.setattr(election, "_look", stopped_once)
+    monkeypatch.setattr(FormerObserver, "_look", stopped_once)
     monkeypatch.setattr(type(locks._connection), "expects_daemon", lambda *_: True)
     change = InThread(lambda: next(changes))
-    term._notifier.notify()
+    term._announcer._notifiers[0].notify()
     until(lambda: len(looks) > 1, "a second look", 20)
     term.resign()
     assert change.outcome() is None
 
 
-def test_a_leader_that_holds_its_lock_and_is_not_in_the_group_yet_leads(site):
+def test_a_leader_that_holds_its_lock_and_is_not_in_the_group_yet_leads(site, as_beside_0_7):
     """So it is after a restart, if its new session has the number of the former one."""
     term = site.local("a").election("same").campaign()
-    term._notifier._abandon()
-    until(lambda: not term._notifier._groups.memberships, "the leave")
+    (notifier,) = term._announcer._notifiers
+    notifier._abandon()
+    until(lambda: not notifier._groups.memberships, "the leave")
     changes = site.local("b").election("same").changes()
     assert next(changes).term == term.fence
     term.held.release()

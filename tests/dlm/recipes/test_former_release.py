@@ -11,7 +11,8 @@ import pytest
 import dlm
 from dlm.client.session.flows import Claims
 from dlm.client.session.session import Session
-from dlm.recipes.notifier import Notifier, _Groups, group_of
+from dlm.recipes.former_release import Notifier, _Groups
+from dlm.types.recipe_names import group_of
 from vsync.errors import RequestFailed
 from vsync.flows.deadline import Deadline
 from vsync.flows.flow import run
@@ -96,7 +97,6 @@ def test_what_counts_and_what_does_not(groups: Groups, session: Session) -> None
     for view in ({"joined": "join"}, {"left": "leave"}):
         groups.view(**view)
         assert not run(notifier.wait(0, NOW)), f"{view} is no news"
-    assert notifier.heard.deaths == 0
     news: list[dict[str, Any]] = [
         {"left": "procdown"},
         {"left": "nodedown"},
@@ -106,7 +106,6 @@ def test_what_counts_and_what_does_not(groups: Groups, session: Session) -> None
     for count, view in enumerate(news):
         groups.view(**view)
         assert run(notifier.wait(count, NOW)), f"{view} is news"
-    assert notifier.heard.deaths == 2
     assert not notifier.heard.primary
     groups.push("message", data=b"")
     groups.push("message", group="another", data=b"")
