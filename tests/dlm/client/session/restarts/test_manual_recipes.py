@@ -1,4 +1,4 @@
-"""A leader, and the sharding workers to which docs/recipes.md refers."""
+"""The leader and the workers with shards of the manual."""
 
 import os
 import subprocess
@@ -6,7 +6,6 @@ import sys
 
 import pytest
 
-import vsync
 from tests.dlm.client.session.restarts.site import KEEP_MS, LONG_S
 from tests.repo.pages import PROGRAMS, ROOT, blocks
 from tests.waiting import until
@@ -15,7 +14,7 @@ from vsync.testing.local_cluster import die_with_parent
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
 LEADER, _ = blocks(PROGRAMS, "python")[0]
-WORKER = (ROOT / "configs/examples/sharding.py").read_text()
+WORKER = next(text for text, _ in blocks(ROOT / "docs/workers.md", "python") if "signal.signal" in text)
 BEFORE_KEEP_TIME_S = KEEP_MS / 2000
 
 
@@ -47,41 +46,29 @@ def test_a_remote_leader_finishes_its_work_after_sigterm_and_hands_over(site):
 
 def test_shards_follow_the_workers_and_stay_through_a_rolling_restart(site):
     observer = site.local("c", patience=LONG_S)
-    shards = [f"shards/{number}" for number in range(32)]
-
-    def worker(number, url):
-        """With fixed ids, workers 1 to 3 have known shares. The remote one is another user."""
-        program = WORKER.replace("data=self.id", "data=self.id, permissions=0o666")
-        return start(site, program.replace("uuid.uuid4().bytes", f"b'{number}'"), url)
 
     def tokens(*shares):
         """Wait until the workers own so many shards each. Return the fencing tokens of all shards."""
 
         def balanced():
-            holders = {shard: holder for shard in shards for holder in observer.holders(shard) or ()}
-            sessions = [(holder.node, holder.session) for holder in holders.values()]
-            fences = {(shard, holder.fence) for shard, holder in holders.items()}
+            rows = [row for row in observer.ls("orders/shards/permits/") if row.holders]
+            sessions = [(row.holders[0].node, row.holders[0].session) for row in rows]
+            fences = {(row.name, row.holders[0].fence) for row in rows}
             return sorted(map(sessions.count, set(sessions))) == sorted(shares) and fences
 
         return until(balanced, f"shares of {shares}", BEFORE_KEEP_TIME_S)
 
-    local = worker(1, site.cluster["a"].url)
-    worker(2, site.cluster["b"].url)
-    of_two = tokens(13, 19)
-    remote = worker(3, site.url(*"abc"))
-    of_three = tokens(9, 14, 9)
-    assert len(of_three - of_two) == 9
+    local = start(site, WORKER, site.cluster["a"].url)
+    start(site, WORKER, site.cluster["b"].url)
+    of_two = tokens(32, 32)
+    remote = start(site, WORKER, site.url(*"abc"))
+    of_three = tokens(22, 21, 21)
+    assert len(of_three - of_two) == 21
     for node in "abc":
         site.restart(node)
-    until(lambda: len(workers_in_group(site)) == 3)
-    assert tokens(9, 14, 9) == of_three
+    assert tokens(22, 21, 21) == of_three
     local.kill()
-    assert len(tokens(19, 13) - of_three) == 9
+    assert len(tokens(32, 32) - of_three) in (21, 22)
     remote.terminate()
     assert remote.wait(LONG_S) == 0
-    tokens(32)
-
-
-def workers_in_group(site):
-    with vsync.connect(site.cluster["c"].url) as client:
-        return client.groups().get("shard-workers", ())
+    tokens(64)
