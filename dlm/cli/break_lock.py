@@ -12,7 +12,7 @@ import dlm
 from dlm.cli.node_names import node_names
 from dlm.cli.output import in_space, json_option, owner_of, print_json, suspended_locks
 from dlm.cli.recipe_state import role
-from dlm.recipes.by_name import AMBIGUOUS, LOCK, Named, everything_named, with_fence
+from dlm.recipes.by_name import AMBIGUOUS, Named, everything_named, subject, with_fence
 from dlm.types.names import name_bytes
 from vsync.flows.flow import run
 from vsync.helpers.habits import url_option
@@ -46,6 +46,10 @@ def break_lock(url: str | None, name: str, space_name: str, fence: int | None, a
     An election loses its leader, and a semaphore the holders of all its permits. A job or a counter keeps its
     stored value. If several things called NAME have holders, nothing is broken unless --fence selects one.
 
+    A registry loses all registrations, and shards lose all workers and owners. With --fence, the token of a shard
+    selects that shard, and the token of a worker selects the worker with all its shards. A program that is still
+    running registers again, and gets its share of the shards again.
+
     Users can break their own locks and any lock in a lockspace that they own. Root can break any lock. The log and
     "dlm history" record who broke the lock. The exit code is 1 if no lock was broken.
     """
@@ -53,8 +57,8 @@ def break_lock(url: str | None, name: str, space_name: str, fence: int | None, a
         nodes = node_names(locks._latest_session.channel)
         found = with_fence(run(everything_named(locks, name_bytes(name), False)), fence)
         parked = [one for _, one in found[0].holders if one.parked] if len(found) == 1 else []
-        for one in parked:
-            say(f"dlm: {name!r} is parked for {owner_of(one)}: waiting until it is resumed or expires", err=True)
+        for owner in dict.fromkeys(map(owner_of, parked)):
+            say(f"dlm: {name!r} is parked for {owner}: waiting until it is resumed or expires", err=True)
         suspended = [] if as_json else suspended_locks(locks, name)
         try:
             broken = locks.break_lock(name, fence=fence)
@@ -71,9 +75,9 @@ def break_lock(url: str | None, name: str, space_name: str, fence: int | None, a
     if as_json:
         print_json(broken=[one.to_json() for one in broken])
     elif broken:
-        kinds = {one.fence: f"the {each.kind} " for each in found if each.kind != LOCK for _, one in each.holders}
+        subjects = {one.fence: subject(each, lock, one) for each in found for lock, one in each.holders}
         for one in broken:
-            say(f"took {kinds.get(one.fence, '')}{name!r} from {one._who_with(nodes)}, fence {one.fence}")
+            say(f"took {subjects.get(one.fence, repr(name))} from {one._who_with(nodes)}, fence {one.fence}")
     elif parked:
         say(f"dlm: nothing was broken: the parked lock on {name!r} has expired or was released", err=True)
     elif not ended:

@@ -112,8 +112,9 @@ def program() -> None:
 def show(url: str | None, name: str, space_name: str, explain: bool, fresh: bool, as_json: bool) -> int:
     """Show the holders of NAME, how long they have held it, and who waits.
 
-    NAME is a lock, an election, a semaphore, a counter or a periodic job. If several of them have this name, all
-    are shown. The exit code is 1 if there is none. A suspended lock is named, but is not a holder.
+    NAME is a lock, an election, a semaphore, a counter, a periodic job, a registry or shards. If several of them
+    have this name, all are shown. The exit code is 1 if there is none. A suspended lock is named, but is not a
+    holder.
 
     If this node does not remember a grant, it shows "at most" the time since the request.
     """

@@ -18,14 +18,16 @@ from dlm.protocol.permits import MAX_PERMITS, permit_name
 from dlm.recipes.by_name import LOCK, SUFFIXES
 from dlm.types.history import NameHistory
 from dlm.types.names import name_bytes, name_text
-from dlm.types.recipe_names import SEMAPHORE, gate_of
+from dlm.types.recipe_names import REGISTRY, SEMAPHORE, SHARDS, SHARDS_GATE, SHARDS_SUFFIX, permit_number
 from vsync.flows.flow import run
 from vsync.helpers.habits import url_option
 from vsync.helpers.option_types import MAX_COUNT
+from vsync.helpers.text import as_word
 from vsync.helpers.text_table import say
 
 COLUMNS = ("POSITION", "AGO", "EVENT", "NODE", "PID", "PROGRAM", "MODE", "FENCE", "REMARK")
 WORDS = {"shared": "replicated"}  #: for people, who take "shared" for the lock mode
+UNITS = {SEMAPHORE: "permit", SHARDS: "shard"}
 
 Answer = Mapping[str, Any]
 Worded = tuple[dlm.LockEvent, str]  #: an event, and what people call it
@@ -101,23 +103,41 @@ def _events(locks: dlm.Client, lock: bytes, limit: int | None = None) -> Answer:
 def _recipes(locks: dlm.Client, name: bytes) -> Iterator[tuple[str, dict[bytes, Answer]]]:
     """Yield each recipe that is or was called ``name``, with the history of each of its locks.
 
-    A recipe that has ended has left no value block to recognize it by, so the name of its lock must suffice.
+    A recipe that has ended has left no value block to recognize it by, so the name of its lock must suffice. Only
+    registrations and shards are recognized in the history, by their ids.
     """
 
     def known(lock: bytes) -> Answer | None:
         answer = _events(locks, lock)
         return answer if answer["events"] or locks.show(lock) else None
 
-    for kind, suffix in SUFFIXES.items() if len(name) <= MAX_RECIPE_NAME else ():
-        if (answer := known(name + suffix)) is None:
-            continue
-        parts = {name + suffix: answer}
-        for number in range(MAX_PERMITS if kind == SEMAPHORE else 0):
+    def with_permits(gate: bytes) -> Iterator[tuple[bytes, Answer]]:
+        """A gate where nobody has waited may have no events."""
+        if answer := known(gate):
+            yield gate, answer
+        for number in range(MAX_PERMITS):
             # A permit is granted only while all lower ones are taken, so the known ones have no gap.
-            if (answer := known(permit := permit_name(name + suffix, number))) is None:
-                break
-            parts[permit] = answer
-        yield kind, parts
+            if (answer := known(permit := permit_name(gate, number))) is None:
+                return
+            yield permit, answer
+
+    def has_ids(parts: Mapping[bytes, Answer]) -> bool:
+        in_events = any("registration" in row for answer in parts.values() for row in answer["events"])
+        return in_events or any(one.label for lock in parts for one in locks.holders(lock) or ())
+
+    for kind, suffix in SUFFIXES.items() if len(name) <= MAX_RECIPE_NAME else ():
+        if kind == SEMAPHORE:
+            parts = dict(with_permits(name + suffix))
+        else:
+            parts = {name + suffix: answer} if (answer := known(name + suffix)) else {}
+        if kind == SHARDS:
+            parts.update(with_permits(name + SHARDS_GATE))
+        if kind in (REGISTRY, SHARDS):
+            is_recipe = has_ids(parts)
+        else:
+            is_recipe = bool(parts) and not (name.endswith(SHARDS_SUFFIX) and has_ids(parts))
+        if is_recipe:
+            yield kind, parts
 
 
 def _worded(answer: Answer) -> list[Worded]:
@@ -147,19 +167,21 @@ def _print_events(events: list[Worded], kind: str, nodes: Mapping[int, str]) -> 
     rows = []
     for event, word in events:
         *first, remark = cells(event, word, nodes)
-        remarks = _permit(event.name) if kind == SEMAPHORE else "", str(remark)
+        registration = event.registration and f"id {as_word(event.registration)}"
+        remarks = _permit(kind, event.name), registration, str(remark)
         rows.append((*first, ", ".join(filter(None, remarks))))
     print_table(COLUMNS, rows, spare=("FENCE", "POSITION"), wrap=("REMARK",))
 
 
-def _permit(lock: bytes) -> str:
-    return f"permit {name_text(lock).rpartition('/')[2]}" if gate_of(lock) else ""
+def _permit(kind: str, lock: bytes) -> str:
+    number = permit_number(lock) if kind in UNITS else None
+    return "" if number is None else f"{UNITS[kind]} {number}"
 
 
 def _held_at(locks: dlm.Client, name: bytes, position: int, as_json: bool, nodes: Mapping[int, str]) -> int:
     past = locks.held_at(name, position)
     recipes = {
-        kind: {lock: locks.held_at(lock, position) for lock in parts if kind != SEMAPHORE or gate_of(lock)}
+        kind: {lock: locks.held_at(lock, position) for lock in parts if not lock.endswith(SUFFIXES[SEMAPHORE])}
         for kind, parts in _recipes(locks, name)
     }
     if as_json:
@@ -177,7 +199,7 @@ def _held_at(locks: dlm.Client, name: bytes, position: int, as_json: bool, nodes
         _print_held(past, nodes)
     for kind, parts in recipes.items():
         for lock, each in parts.items():
-            say(", ".join(filter(None, (title(kind, name), _permit(lock)))) + ":")
+            say(", ".join(filter(None, (title(kind, name), _permit(kind, lock)))) + ":")
             _print_held(each, nodes)
     return 0
 

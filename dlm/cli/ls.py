@@ -57,7 +57,8 @@ def ls(
 
     The list covers the whole cluster, whichever node you ask. Unless you pass --space, --waiting covers all
     lockspaces that you have permission to open. A semaphore or an election is listed under its own name, with the
-    holders of its permits or its leader. --json lists the underlying locks.
+    holders of its permits or its leader. So are a registry and shards, with their workers. --json lists the
+    underlying locks.
     """
     if gc.isenabled():
         gc.disable()  # it would look at all rows again and again
@@ -100,7 +101,7 @@ def _say_what_is_missing(answer: Row) -> None:
 
 
 def _wait_cells(row: Row, nodes: Mapping[int, str]) -> tuple[object, ...]:
-    role = ROLES[row["recipe"]["kind"]] if "recipe" in row else None
+    role = "shard" if "shards" in row else ROLES[row["recipe"]["kind"]] if "recipe" in row else None
     blockers = [_blocker(one, nodes, role) for one in row["by"]] + (
         [f"{row['others']} more"] if row["others"] else []
     )

@@ -188,8 +188,9 @@ class _Chains:
         self._shown.add(key)
         path = LockAddress(wait["space"], wait["name"]).path
         if "semaphore" in wait:
-            holders: list[Explained] = [{**each, "mode": "permit"} for each in wait["permit_holders"]]
-            wait = {**wait, "name": wait["semaphore"], "asked": "permit", "by": holders, "others": 0}
+            unit, name = ("shard", wait["shards"]) if "shards" in wait else ("permit", wait["semaphore"])
+            holders: list[Explained] = [{**each, "mode": unit} for each in wait["permit_holders"]]
+            wait = {**wait, "name": name, "asked": unit, "by": holders, "others": 0}
         return {
             "space": wait["space"],
             "name": wait["name"],

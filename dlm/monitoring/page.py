@@ -1,4 +1,4 @@
-"""Waits and names for ``vsync web`` and ``vsync top``. Value blocks are never passed on."""
+"""Waits and names for ``vsync web`` and ``vsync top``. Value blocks and labels are never passed on."""
 
 from __future__ import annotations
 
@@ -21,12 +21,14 @@ from dlm.monitoring.one_lock import (
 from dlm.monitoring.wait_graph import wait_graph
 from dlm.protocol.permits import MAX_PERMITS, permits_of
 from dlm.types.recipe_names import (
-    SEMAPHORE,
+    SHARDS,
     SUFFIXES,
     gate_of,
     in_recipe_terms,
     is_pin,
     is_standby,
+    labelled_recipe,
+    permit_number,
     pinned_for,
     recipe_of,
 )
@@ -47,6 +49,7 @@ ANSWER_S = 2.0
 SEARCH_S = 6.0  #: the daemon itself waits 5 s for other nodes
 OPEN_TO_ALL = 0o666
 NO_SPACE = "There is no such lockspace, or this page has no permission to read it."
+WORKERS = "workers"  #: the kind of the name on which the workers of shards register
 
 InSpace = TypeVar("InSpace", Wait, NameRow)
 
@@ -149,7 +152,7 @@ class LockReader:
         if len(rows) > PAGE_NAMES:
             del rows[PAGE_NAMES:]
             following = _position(rows[-1]["space"], rows[-1]["name"])
-        gates = {(row["space"], row["name"]) for row in rows if _recipe_in(row)}
+        gates = {(row["space"], row["name"]) for row in rows if _is_gate(row)}
         rows = [row for row in rows if (row["space"], gate_of(row["name"])) not in gates]
         names = self._permitted([self._with_permits(row) for row in rows], spaces) if gates else rows
         return {"names": [self._name(row, query.node) for row in names], "next": following, "closed": closed}
@@ -188,8 +191,7 @@ class LockReader:
 
     def _with_permits(self, row: NameRow) -> NameRow:
         """Give the gate of a semaphore the holders of its permits. Other rows are returned unchanged."""
-        recipe = _recipe_in(row)
-        if recipe is None or recipe[0] != SEMAPHORE:
+        if not _is_gate(row):
             return row
         args = {"space": row["space"], "prefix": row["name"] + b"/", "limit": MAX_PERMITS}
         below: list[NameRow] = self._channel.call("dlm", "ls", args, SEARCH_S)
@@ -292,13 +294,23 @@ def _merged(waits: list[Row]) -> list[Row]:
 
 def _permits(row: NameRow | None) -> Row:
     """Return the field with the size of a semaphore, if this is a gate that has the holders of its permits."""
-    if row is None or (recipe := _recipe_in(row)) is None or recipe[0] != SEMAPHORE:
+    if row is None or not _is_gate(row):
         return {}
     return {"permits": {"used": len(row["holders"] or ()), "size": permits_of(row.get("value") or b"")}}
 
 
+def _is_gate(row: NameRow) -> bool:
+    return recipe_of(row["name"], row.get("value"), ()) is not None
+
+
 def _recipe_in(row: NameRow) -> tuple[str, bytes] | None:
+    """The gate of shards is recognized when it has the holders of its permits."""
     holding = (*(row["holders"] or ()), *(row["converting"] or ()))
+    if recipe := labelled_recipe(row["name"], (lock.get("label", "") for lock in holding)):
+        kind, name = recipe
+        if kind == SHARDS and not _is_gate(row):
+            kind = WORKERS if (number := permit_number(row["name"])) is None else f"shard {number}"
+        return kind, name
     return recipe_of(row["name"], row.get("value"), (lock["fence"] for lock in holding))
 
 

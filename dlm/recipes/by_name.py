@@ -6,25 +6,43 @@ from a plain one with a similar name.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
-from contextlib import suppress
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from typing import Any, NamedTuple
 
 from dlm.client.session import inspection
 from dlm.client.session.lock_client import LockClient
+from dlm.client.session.refusals import Title, in_terms_of
 from dlm.errors import DLMError, InvalidRequest, PermissionDenied
 from dlm.protocol.arguments import MAX_RECIPE_NAME
+from dlm.protocol.permits import permits_of
 from dlm.recipes.counter import SUFFIX as COUNTER_SUFFIX
 from dlm.types import recipe_names
 from dlm.types.locks import Holder, LockInfo, Mode
 from dlm.types.names import NO_NAMES, name_bytes, name_text
-from dlm.types.recipe_names import COUNTER, JOB, SEMAPHORE, gate_of, recipe_of, stored_for
+from dlm.types.recipe_names import (
+    COUNTER,
+    JOB,
+    REGISTRY,
+    REGISTRY_SUFFIX,
+    SEMAPHORE,
+    SHARDS,
+    SHARDS_GATE,
+    SHARDS_SUFFIX,
+    gate_of,
+    labelled_recipe,
+    permit_number,
+    recipe_of,
+    stored_for,
+)
+from dlm.types.registrations import id_in
 from vsync.flows.dialer import RETRY_S
+from vsync.helpers.text import as_word
 
 LOCK = "lock"
 AMBIGUOUS = "ambiguous"
-#: Of the lock in which the callers of each recipe wait. A job uses its own name.
-SUFFIXES = {**recipe_names.SUFFIXES, COUNTER: COUNTER_SUFFIX}
+#: Of the lock in which the callers of each recipe wait or register. A job uses its own name.
+SUFFIXES = {**recipe_names.SUFFIXES, COUNTER: COUNTER_SUFFIX, REGISTRY: REGISTRY_SUFFIX, SHARDS: SHARDS_SUFFIX}
 FIRST_PAUSE_S = 0.002
 
 
@@ -33,13 +51,17 @@ class Named(NamedTuple):
 
     kind: str
     name: bytes
-    info: LockInfo  #: of the lock in which its callers wait
-    holders: tuple[tuple[bytes, Holder], ...]  #: each with the name of the lock that it holds
+    info: LockInfo  #: of the lock in which its callers wait or register
+    #: Each with the name of the lock that it holds. Shards have their workers' registrations, and then the owners.
+    holders: tuple[tuple[bytes, Holder], ...]
     waiters: tuple[Holder, ...]  #: in queue order
+    size: int | None = None  #: the number of shards, while any is owned
 
 
 def identify(info: LockInfo) -> tuple[str, bytes]:
-    """Return the kind and the name of what this lock is for."""
+    """Return the kind and the name of what this lock is for. Only its permits tell that a gate is one of shards."""
+    if recipe := labelled_recipe(info.name, (one.label for one in _granted(info))):
+        return recipe
     if recipe := recipe_of(info.name, info.value, (one.fence for one in _exclusive(info))):
         return recipe
     kind = stored_for(info.name, info.value) if any(one.pinned for one in info.holders or ()) else LOCK
@@ -49,15 +71,36 @@ def identify(info: LockInfo) -> tuple[str, bytes]:
 
 
 def assemble(info: LockInfo, permits: Sequence[LockInfo] = ()) -> Named:
-    """Return what this lock is for. For a semaphore, ``permits`` are the locks below its gate."""
+    """Return what this lock is for, unless that is shards. For a semaphore, ``permits`` are below its gate."""
     kind, name = identify(info)
     if kind == LOCK:
         return _as_lock(info)
-    held = sorted(permits, key=lambda row: (len(row.name), row.name)) if kind == SEMAPHORE else [info]
+    if kind == REGISTRY:
+        return Named(kind, name, info, _labelled([info]), ())
+    held = _by_number(permits) if kind == SEMAPHORE else [info]
     holders = tuple((row.name, one) for row in held for one in _exclusive(row))
     first = [one for row in permits for one in row.waiters or ()][:1]  # it has a request for each permit
     queue = [one for one in info.waiters or () if one.asked is Mode.EX]
     return Named(kind, name, info, holders, (*first, *queue))
+
+
+def assemble_shards(name: bytes, rows: Iterable[LockInfo]) -> Named | None:
+    """Return the shards called ``name`` if they exist. ``rows`` may include other locks."""
+    gate = name + SHARDS_GATE
+    own = _by_number(row for row in rows if (gate_of(row.name) or row.name) in (name + SHARDS_SUFFIX, gate))
+    if not (holders := _labelled(own)):
+        return None
+    gates = [row for row in own if row.name == gate]
+    waiters = tuple(one for row in gates for one in row.waiters or () if one.label)
+    return Named(SHARDS, name, own[0], holders, waiters, permits_of(gates[0].value or b"") if gates else None)
+
+
+def _by_number(rows: Iterable[LockInfo]) -> list[LockInfo]:
+    return sorted(rows, key=lambda row: (len(row.name), row.name))
+
+
+def _labelled(rows: Iterable[LockInfo]) -> tuple[tuple[bytes, Holder], ...]:
+    return tuple((row.name, one) for row in rows for one in _granted(row) if one.label)
 
 
 def _as_lock(info: LockInfo) -> Named:
@@ -75,17 +118,53 @@ def _exclusive(info: LockInfo) -> list[Holder]:
 
 async def complete(client: LockClient[Any], info: LockInfo, fresh: bool) -> Named:
     """As ``assemble``, but ask the cluster for the permits."""
-    below = await inspection.ls(client, info.name + b"/", fresh=fresh) if identify(info)[0] == SEMAPHORE else []
-    return assemble(info, [row for row in below if gate_of(row.name) == info.name])
+    kind, name = identify(info)
+    if kind == SHARDS:
+        return await _shards_named(client, name, fresh) or _as_lock(info)
+    permits = await _permits(client, info, fresh)
+    if kind == SEMAPHORE and info.name.endswith(SHARDS_GATE) and _labelled(permits):
+        return await _shards_named(client, name.removesuffix(SHARDS_SUFFIX), fresh) or _as_lock(info)
+    return assemble(info, permits)
+
+
+async def _permits(client: LockClient[Any], gate: LockInfo, fresh: bool) -> list[LockInfo]:
+    below = await inspection.ls(client, gate.name + b"/", fresh=fresh) if identify(gate)[0] == SEMAPHORE else []
+    return [row for row in below if gate_of(row.name) == gate.name]
+
+
+async def _shards_named(client: LockClient[Any], name: bytes, fresh: bool) -> Named | None:
+    """Workers may own no shard yet, and shards can outlast the registration of their worker."""
+    workers, gate = [await _show(client, name, suffix, fresh) for suffix in (SHARDS_SUFFIX, SHARDS_GATE)]
+    permits = await _permits(client, gate, fresh) if gate else []
+    return assemble_shards(name, filter(None, (workers, gate, *permits)))
+
+
+async def _show(client: LockClient[Any], name: bytes, suffix: bytes, fresh: bool) -> LockInfo | None:
+    with _called(name + suffix, Title(name, f"lock {name_text(name)!r}")):
+        return await inspection.show(client, name + suffix, fresh=fresh)
+
+
+@contextmanager
+def _called(lock: bytes, title: Title) -> Iterator[None]:
+    """Keep the name of an internal lock out of the exceptions of a ``with`` block."""
+    try:
+        yield
+    except DLMError as error:
+        in_terms_of(error, lock, title)
+        raise
 
 
 async def recipes_named(client: LockClient[Any], name: bytes, fresh: bool) -> list[Named]:
-    """Return the election, the semaphore and the counter that are called ``name``, if they exist."""
+    """Return the recipes that are called ``name``, except a job."""
     found = []
     for kind, suffix in SUFFIXES.items() if 0 < len(name) <= MAX_RECIPE_NAME else ():
-        info = await inspection.show(client, name + suffix, fresh=fresh)
-        if info is not None and identify(info) == (kind, name):
-            found.append(await complete(client, info, fresh))
+        if kind == SHARDS:
+            recipe = await _shards_named(client, name, fresh)
+        else:
+            info = await _show(client, name, suffix, fresh)
+            recipe = info and await complete(client, info, fresh)
+        if recipe and (recipe.kind, recipe.name) == (kind, name):
+            found.append(recipe)
     return found
 
 
@@ -96,11 +175,29 @@ async def everything_named(client: LockClient[Any], name: bytes, fresh: bool) ->
 
 
 def with_fence(found: Iterable[Named], fence: int | None) -> list[Named]:
-    """Return those that have holders, each with only the holder of this token if one is given."""
-    selected = (
-        each._replace(holders=tuple(one for one in each.holders if fence in (None, one[1].fence))) for each in found
-    )
+    """Return those that have holders, each with only the holders that this token selects, if one is given."""
+    selected = (each if fence is None else each._replace(holders=_selected(each, fence)) for each in found)
     return [each for each in selected if each.holders]
+
+
+def _selected(found: Named, fence: int) -> tuple[tuple[bytes, Holder], ...]:
+    """The token of a registration stands for all locks of its id: a worker would otherwise keep its shards."""
+    chosen = tuple(each for each in found.holders if each[1].fence == fence)
+    if found.kind in (REGISTRY, SHARDS) and chosen and permit_number(chosen[0][0]) is None:
+        worker = id_in(chosen[0][1].label)
+        return tuple(each for each in found.holders if id_in(each[1].label) == worker)
+    return chosen
+
+
+def subject(found: Named, lock: bytes, holder: Holder) -> str:
+    """Return what one of the holders has, such as ``shard 3 of 'orders'``."""
+    name, number = repr(name_text(found.name)), permit_number(lock)
+    if found.kind == SHARDS and number is not None:
+        return f"shard {number} of {name}"
+    if found.kind in (REGISTRY, SHARDS):
+        place = "in" if found.kind == REGISTRY else "for the shards"
+        return f"the registration {as_word(id_in(holder.label))} {place} {name}"
+    return name if found.kind == LOCK else f"the {found.kind} {name}"
 
 
 async def break_lock(self: LockClient[Any], name: str | bytes, *, fence: int | None = None) -> tuple[Holder, ...]:
@@ -115,8 +212,11 @@ async def break_lock(self: LockClient[Any], name: str | bytes, *, fence: int | N
 
     Args:
         name: The name of a lock or a recipe. An election loses its leader, and a semaphore the holders of all its
-            permits. A job or a counter loses only its current holder, and keeps its stored value.
-        fence: Revoke only the lock with this fencing token. ``None`` revokes the locks of all holders.
+            permits. A job or a counter loses only its current holder, and keeps its stored value. A registry
+            loses all registrations, and shards lose all workers and owners. Those whose programs are running then
+            return by themselves.
+        fence: Revoke only the lock with this fencing token. The token of a worker's registration also revokes all
+            shards of that worker. ``None`` revokes the locks of all holders.
 
     Returns:
         The holders whose lock was broken, or an empty tuple if there were none. A lock that has expired or was
@@ -132,7 +232,7 @@ async def break_lock(self: LockClient[Any], name: str | bytes, *, fence: int | N
     """
     key = name_bytes(name)
     if not (found := with_fence(await recipes_named(self, key, True), fence)):
-        return await _take_away(self, [(key, fence)])
+        return await _take_away(self, {key: {fence: Title(key, f"lock {name_text(key)!r}")}})
     kinds = [each.kind for each in found]
     # The tokens of a cluster are unique across names, so a token selects one holder.
     if fence is None and (await inspection.locked(self, key) or await inspection.suspended(self, key)):
@@ -141,32 +241,38 @@ async def break_lock(self: LockClient[Any], name: str | bytes, *, fence: int | N
         text = f"{name_text(key)!r} is ambiguous: the {' and the '.join(kinds)} of that name have holders"
         raise InvalidRequest(f"{text}; select one holder by its fencing token", code=AMBIGUOUS)
     # The tokens spare a waiter that gets a permit in the meantime.
-    return await _take_away(self, [(lock, holder.fence) for lock, holder in found[0].holders])
+    locks: dict[bytes, dict[int | None, Title]] = {}
+    for lock, holder in found[0].holders:
+        locks.setdefault(lock, {})[holder.fence] = Title(key, subject(found[0], lock, holder))
+    return await _take_away(self, locks)
 
 
-async def _take_away(self: LockClient[Any], locks: Iterable[tuple[bytes, int | None]]) -> tuple[Holder, ...]:
-    """Do what ``Client.break_lock`` describes, for each exact name and its token.
+async def _take_away(self: LockClient[Any], locks: dict[bytes, dict[int | None, Title]]) -> tuple[Holder, ...]:
+    """Do what ``Client.break_lock`` describes, for each exact name and its tokens. ``None`` is any token.
 
     All breaks begin before the first wait, so that paused holders do not cost one lease each.
     """
     broken: dict[int, Holder] = {}  # by fencing token
     awaited: dict[bytes, list[Holder]] = {}
     refusal: DLMError | None = None
-    for key, fence in locks:
-        await _expire_overdue(self, key, fence or 0)
-        for holder in await _holders(self, key):
-            if fence not in (None, holder.fence):
-                continue
-            try:
-                if await _ask(self, key, holder):
-                    broken[holder.fence] = holder
-                if holder.fence in broken or await _any_has_escaped(self, key, [holder]):
-                    awaited.setdefault(key, []).append(holder)
-            except PermissionDenied as error:
-                error.args = (f"lock {name_text(key)!r} stays with {holder._who_with(NO_NAMES)}: {error}",)
-                refusal = error
+    for key, titles in locks.items():
+        with _called(key, next(iter(titles.values()))):
+            for fence in titles:
+                await _expire_overdue(self, key, fence or 0)
+            for holder in await _holders(self, key):
+                if (title := titles.get(holder.fence) or titles.get(None)) is None:
+                    continue
+                try:
+                    if await _ask(self, key, holder):
+                        broken[holder.fence] = holder
+                    if holder.fence in broken or await _any_has_escaped(self, key, [holder]):
+                        awaited.setdefault(key, []).append(holder)
+                except PermissionDenied as error:
+                    error.args = (f"{title.text} stays with {holder._who_with(NO_NAMES)}: {error}",)
+                    refusal = error
     for key, holders in awaited.items():
-        await _until_released(self, key, holders, broken)
+        with _called(key, next(iter(locks[key].values()))):
+            await _until_released(self, key, holders, broken)
     if refusal is None:
         return tuple(broken.values())
     if broken:

@@ -50,6 +50,7 @@ class LockEvent(Row):
     code: str  #: The reason for the event or, for a broken lock, who broke it.
     #: For an event about the name, the holders at that time, if they are known. Otherwise ``None``.
     holders: tuple[Holder, ...] | None
+    registration: str = ""  #: The id of the registration, or of the worker that owns the shard. Otherwise empty.
 
     _keys: ClassVar[Mapping[str, str]] = {"handle": "h", "ago_s": "ago_us"}
 

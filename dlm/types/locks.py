@@ -136,6 +136,9 @@ class Holder(Row):
     kept: bool = False  #: Whether this is a kept lock, which outlives its session. See ``docs/restarts.md``.
     #: Whether this is a kept lock that is waiting for its program to reconnect. If so, ``node`` is 0.
     parked: bool = False
+    #: For a registration, its id and data as JSON. For a shard, the id of its worker. Otherwise empty. If the
+    #: labels of one name exceed a megabyte, the youngest registrations have only their id here.
+    label: str = ""
 
     _keys: ClassVar[Mapping[str, str]] = {"handle": "h", "program": "name"}
 

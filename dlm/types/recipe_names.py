@@ -2,7 +2,8 @@
 
 The leader of an election holds ``NAME/leader``. The holders of a semaphore hold ``NAME/permits/0`` and so on. Its
 waiters queue for the *gate* ``NAME/permits``, whose exclusive holder, if any, is only the first waiter.
-A program may give such names to plain locks, too. A name therefore counts only if its value block fits as well.
+A program may give such names to plain locks, too. A name therefore counts only if its value block fits as well,
+or for a registry and for shards, if its locks have labels.
 """
 
 from __future__ import annotations
@@ -19,11 +20,12 @@ from vsync.helpers.cpython import sha256
 if TYPE_CHECKING:
     from dlm.types.status import NameRow, Wait
 
-ELECTION, SEMAPHORE = "election", "semaphore"
+ELECTION, SEMAPHORE, REGISTRY, SHARDS = "election", "semaphore", "registry", "shards"
 SUFFIXES = {ELECTION: b"/leader", SEMAPHORE: b"/permits"}
 #: The registrations of a registry hold ``NAME/registry``. Those of the workers that share shards hold
 #: ``NAME/shards``, and shard 0 is the permit ``NAME/shards/permits/0``.
 REGISTRY_SUFFIX, SHARDS_SUFFIX = b"/registry", b"/shards"
+SHARDS_GATE = SHARDS_SUFFIX + SUFFIXES[SEMAPHORE]
 _MAX_GROUP = 128  #: bytes in the name of a process group
 #: Of the NL lock that keeps a gate while a permit is taken. It has no node, and is above the session of a pin.
 ANCHOR_SESSION = 1 << 34
@@ -52,6 +54,20 @@ def gate_of(name: bytes) -> bytes | None:
     return found[1] if found else None
 
 
+def permit_number(name: bytes) -> int | None:
+    """Return the number, if ``name`` has the form of a permit or a shard."""
+    return int(name.rpartition(b"/")[2]) if gate_of(name) else None
+
+
+def labelled_recipe(name: bytes, labels: Iterable[str]) -> tuple[str, bytes] | None:
+    """Return the kind and the name of the registry or the shards that use this name. ``labels``: of its locks."""
+    plain = gate_of(name) or name
+    for kind, suffix in (REGISTRY, REGISTRY_SUFFIX), (SHARDS, SHARDS_SUFFIX), (SHARDS, SHARDS_GATE):
+        if plain.endswith(suffix) and any(labels):
+            return kind, plain.removesuffix(suffix)
+    return None
+
+
 def group_of(space: str, kind: str, name: bytes) -> str:
     """Return the process group in which release 0.7.0 wakes a recipe's observers. A long name becomes a digest."""
     text = f"dlm:{space}:{kind}:{name_text(name)}"
@@ -59,8 +75,8 @@ def group_of(space: str, kind: str, name: bytes) -> str:
 
 
 def is_standby(wait: Wait) -> bool:
-    """True for a candidate of an election. It waits by design, so it is not blocked."""
-    return "recipe" in wait and wait["recipe"]["kind"] == ELECTION
+    """True for a candidate of an election, and for the next owner of a shard. They wait by design."""
+    return "shards" in wait or ("recipe" in wait and wait["recipe"]["kind"] == ELECTION)
 
 
 def in_recipe_terms(waits: Iterable[Wait]) -> list[Wait]:
@@ -81,6 +97,8 @@ def in_recipe_terms(waits: Iterable[Wait]) -> list[Wait]:
             gates.add((row["space"], gate))
         name = (gate or row["name"]).removesuffix(SUFFIXES[recipe["kind"]])
         asked = _WANTED[recipe["kind"]]
+        if "shards" in row:
+            name, asked = name.removesuffix(SHARDS_SUFFIX), "shard"
         rows.append({**row, "name": name, "asked": asked, "by": recipe["holders"], "others": recipe["others"]})
     return rows
 

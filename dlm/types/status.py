@@ -49,7 +49,7 @@ class LongestWait(TypedDict):
 class Waiting(TypedDict):
     waiters: int
     longest_wait: LongestWait | None
-    #: The same without the standby candidates of elections, which wait by design.
+    #: The same without the candidates of elections and the next owners of shards, which wait by design.
     longest_blocked: LongestWait | None
 
 
@@ -116,6 +116,7 @@ class LockRow(Holder):
     kept: NotRequired[bool]
     parked: NotRequired[bool]  #: a kept lock between two sessions; its node is 0
     together: list[bytes]  #: the names of its multi-lock
+    label: NotRequired[str]  #: of a registration or a shard, in ``ls`` and ``show``
     permit: NotRequired[int]  #: not in replies: the live page adds it to the holders of a semaphore
 
 
@@ -194,6 +195,8 @@ class Wait(Party):
     others: int  #: blockers that are not in ``by``
     recipe: NotRequired[RecipeWait]
     job: NotRequired[bool]  #: the name is that of a periodic job, so the request is a standby
+    #: The name of the shards, if it waits for one. ``recipe`` is then their semaphore, which 0.7.0 can show.
+    shards: NotRequired[str]
 
 
 class Explained(Party):
@@ -212,6 +215,7 @@ class Explained(Party):
     # Of one that waits for a permit:
     semaphore: NotRequired[bytes]
     permit_holders: NotRequired[list[Explained]]
+    shards: NotRequired[bytes]  #: if the permit is a shard
     # Of one that blocks it:
     how: NotRequired[str]
     then: NotRequired[list[Explained]]

@@ -75,6 +75,7 @@ class Wait(Row):
     semaphore: bytes | None = None  #: The name of the semaphore, if the request waits for a permit.
     #: Holders of that semaphore's permits. In this case, ``by`` lists only the semaphore's internal locks.
     permit_holders: tuple[Blocker, ...] = ()
+    shards: bytes | None = None  #: The name of the shards, if the permit is one of them.
 
     _keys: ClassVar[Mapping[str, str]] = {"party": WHOLE_ROW, "waited_s": "waited_us"}
 
@@ -162,11 +163,15 @@ class Why(Row):
 
 def holders_text(why: Why, nodes: Mapping[int, str] = NO_NAMES) -> str:
     """Name the first holder of a lock or of a semaphore, and count the others. Empty if there is none."""
-    permits = [each.party for wait in why.waits[:1] for each in wait.permit_holders]
-    held = [f"{one._who_with(nodes)} holds a permit" for one in permits] or [
+    permits = [(each.party, _unit(wait)) for wait in why.waits[:1] for each in wait.permit_holders]
+    held = [f"{one._who_with(nodes)} holds a {unit}" for one, unit in permits] or [
         f"{one._who_with(nodes)} holds {one.mode.name}" for one in why.held if one.mode not in (None, Mode.NL)
     ]
     return f"{held[0]}, and {len(held) - 1} more" if len(held) > 1 else "".join(held)
+
+
+def _unit(wait: Wait) -> str:
+    return "permit" if wait.shards is None else "shard"
 
 
 class _Tree:
@@ -207,12 +212,13 @@ class _Tree:
             yield "  " * (indent + 1) + f"and {wait.others} more"
 
     def _wait_for_permit(self, wait: Wait, semaphore: bytes, indent: int) -> Iterator[str]:
-        who, name = wait.party._who_with(self._nodes), as_word(name_text(semaphore))
-        yield "  " * indent + f"{who} waits for a permit of the semaphore {name}, {wait.waited_s:.1f} s"
+        who, name = wait.party._who_with(self._nodes), as_word(name_text(wait.shards or semaphore))
+        wanted = "a permit of the semaphore" if wait.shards is None else "a shard of"
+        yield "  " * indent + f"{who} waits for {wanted} {name}, {wait.waited_s:.1f} s"
         for holder in (each.party for each in wait.permit_holders):
             if indent or _lock(holder) not in self._blockers:
                 self._blockers.add(_lock(holder))
-                yield "  " * (indent + 1) + f"{holder._who_with(self._nodes)} holds a permit"
+                yield "  " * (indent + 1) + f"{holder._who_with(self._nodes)} holds a {_unit(wait)}"
 
     def blocker(self, blocker: Blocker, indent: int) -> Iterator[str]:
         """Yield the line of a lock that is in the way, and below it what its owner waits for."""

@@ -1,7 +1,7 @@
 // The view of one lock: why it waits, who holds it, its queue and its history.
 
 import { byId, chip, count, html, number, show, small, table } from "./dom.js";
-import { lockLink, permitsInUse, program, waitTone } from "./locks.js";
+import { lockLink, permitsInUse, program, unitOf, waitTone } from "./locks.js";
 
 const MAX_BESIDE = 5;
 const TONES = { granted: "ok", converted: "ok", waiting: "warning", refused: "critical", lost: "critical",
@@ -9,6 +9,9 @@ const TONES = { granted: "ok", converted: "ok", waiting: "warning", refused: "cr
 const RECIPES = {
   semaphore: { wanted: "permit", reason: "Each request waits until any of the holders releases its permit." },
   election: { held: "leader", wanted: "leadership", reason: "The candidates are on standby until the leader's term ends." },
+  shards: { wanted: "shard", reason: "Each request waits until a worker has handed over one of its shards." },
+  registry: { held: "registered" },
+  workers: { held: "registered" },
 };
 
 const none = (text) => html("p", { class: "none" }, text);
@@ -39,7 +42,7 @@ export function showLock(lock, { cluster: { node: seenFrom }, locks }) {
   byId("why").hidden = !lock.waiting && lock.withheld.length === 0;
   byId("queue").hidden = !lock.held && !lock.waiting && lock.suspended.length === 0;
   show("reasons", reasons(lock, locks.waits ?? []));
-  const held = (row) => lock.permits ? `permit ${row.permit}` : recipe?.held ?? row.mode;
+  const held = (row) => lock.permits ? `${unitOf(kind)} ${row.permit}` : recipe?.held ?? row.mode;
   show("holders", remarked(["Program", "Mode", "Held for", "Fence"], [
     ...lock.holders.map((row) => [program(row), chip("ok", held(row)), row.since, fence(row), row.remark]),
     ...lock.suspended.map((row) => [program(row), chip("warning", row.mode), null, fence(row), row.remark]),
@@ -51,7 +54,7 @@ export function showLock(lock, { cluster: { node: seenFrom }, locks }) {
     [row.mode && `holds ${row.mode}`, row.remark].filter(Boolean).join(", "),
   ])) || none("No requests are waiting."), more(lock.waiting, lock.waiters));
   // The events of a semaphore's lock would show each first waiter as a holder.
-  byId("past").hidden = kind === "semaphore";
+  byId("past").hidden = Boolean(lock.permits);
   show("events", remarked(["When", "Event", "Mode", "Program", "Fence"], lock.events.map((row) => [
     `${row.ago} ago`,
     ...row.place ? [small(row.place), null, null, null, null]
@@ -78,19 +81,21 @@ function summary({ known, owner, held, waiting, holders, suspended, recipe, perm
     return [chip("ok", "has a leader"), chip("unknown", count(waiting, "standby candidate"))];
   }
   const modes = [...new Set(holders.map((row) => row.mode))].join(", ");
-  const holding = permits ? permitsInUse(permits) : `${count(held, "holder")}: ${modes}`;
+  const holding = permits ? permitsInUse(permits, unitOf(recipe?.kind))
+    : RECIPES[recipe?.kind]?.held ? count(held, "registration") : `${count(held, "holder")}: ${modes}`;
   return [
     chip(held ? "ok" : "unknown", held ? holding : "no holder"),
-    chip(waiting ? "warning" : "unknown", waiting ? `${number(waiting)} waiting` : "no waiters"),
+    chip(waiting ? waitTone(recipe?.kind) : "unknown", waiting ? `${number(waiting)} waiting` : "no waiters"),
   ];
 }
 
 function reasons({ withheld, blockers, behind, recipe }, waits) {
+  const reason = RECIPES[recipe?.kind]?.reason;
   const found = [
     ...withheld.map(({ text, remedy }) => html("p", { class: "warning" }, text, small(`→ ${remedy}`))),
-    recipe && html("p", {}, RECIPES[recipe.kind].reason),
-    !recipe && blockers.length > 0 && html("ul", {}, blockers.map((who) => blocker(who, waits))),
-    !recipe && behind && html("p", {}, "Some requests wait only for earlier ones in the queue."),
+    reason && html("p", {}, reason),
+    !reason && blockers.length > 0 && html("ul", {}, blockers.map((who) => blocker(who, waits))),
+    !reason && behind && html("p", {}, "Some requests wait only for earlier ones in the queue."),
   ].filter(Boolean);
   return found.length > 0 ? found : none("This node knows of no conflicting lock.");
 }

@@ -15,12 +15,13 @@ export const program = (who, remark = null) => html("span", { class: "text" }, w
     who.how === "ahead" && ", ahead in the queue", remark));
 const more = (others) => others > 0 && small(`and ${number(others)} more`);
 
-// A standby candidate waits by design, so it is not marked as a problem.
-export const waitTone = (recipe) => recipe === "election" ? "unknown" : "warning";
+// A standby candidate and the next owner of a shard wait by design, so they are not marked as a problem.
+export const waitTone = (recipe) => ["election", "shards"].includes(recipe) ? "unknown" : "warning";
+export const unitOf = (recipe) => recipe === "shards" ? "shard" : "permit";
 
 export const requests = (waits) => waits.reduce((sum, wait) => sum + wait.requests, 0);
-export const permitsInUse = ({ used, size }) =>
-  `${size === null ? count(used, "permit") : `${number(used)} of ${count(size, "permit")}`} in use`;
+export const permitsInUse = ({ used, size }, unit) =>
+  `${size === null ? count(used, unit) : `${number(used)} of ${count(size, unit)}`} in use`;
 
 export const waitsTable = (waits) =>
   table(["Name", "Lockspace", "Waited", "Wants", "Program", "Waits for"], waits.map((wait) => [
@@ -46,14 +47,15 @@ function remarks({ waits, total, hidden, standbys, graph: { drawn, arrows } }, i
     drawn < listed && `The graph shows ${drawn} of ${number(total)} requests.`,
     listed + hidden < total && `The table shows the ${listed} longest waits of ${number(total)}.`,
     hidden > 0 && `Not shown: ${count(hidden, "request")} in restricted lockspaces.`,
-    standbys > 0 && `Not counted: ${count(standbys, "standby candidate")} in elections.`,
+    standbys > 0 && `Not counted: ${count(standbys, "standby candidate")} for elections or shards.`,
   ];
 }
 
-function holding({ known, holders, others, permits, job }) {
+function holding({ known, mode, holders, others, permits, job }) {
   if (!known) return small("unknown: its node cannot be queried");
-  const state = permits ? permitsInUse(permits) : job && `${holders.length > 0 ? "" : "nobody; "}${job.text}`;
-  const numbered = holders.map((who) => program(who, permits && `, permit ${who.permit}`));
+  const unit = unitOf(mode);
+  const state = permits ? permitsInUse(permits, unit) : job && `${holders.length > 0 ? "" : "nobody; "}${job.text}`;
+  const numbered = holders.map((who) => program(who, permits && `, ${unit} ${who.permit}`));
   return [...numbered, more(others), state ? html("small", { class: "text" }, state) : null];
 }
 

@@ -11,7 +11,7 @@ from dlm.table.grants.lock import Lock
 from dlm.table.grants.resource import Resource
 from dlm.table.messages import key_of, split_key
 from dlm.table.table import Table
-from dlm.types.recipe_names import ELECTION, SEMAPHORE, SUFFIXES, gate_of, recipe_of
+from dlm.types.recipe_names import ELECTION, SEMAPHORE, SHARDS_GATE, SUFFIXES, gate_of, recipe_of
 
 
 def recipe_at(table: Table, resource: Resource) -> tuple[str, bytes] | None:
@@ -24,6 +24,12 @@ def recipe_at(table: Table, resource: Resource) -> tuple[str, bytes] | None:
         return recipe_of(gate, contents.value, ())
     is_private_elsewhere = entry is not None  # then this node cannot read the gate's value block
     return (SEMAPHORE, gate.removesuffix(SUFFIXES[SEMAPHORE])) if is_private_elsewhere else None
+
+
+def awaited_shards(lock: Lock, resource: Resource) -> bytes | None:
+    """Return the name of the shards, if this request waits for one of them."""
+    is_for_shard = resource.name.endswith(SHARDS_GATE) and lock.label
+    return split_key(resource.name)[1].removesuffix(SHARDS_GATE) if is_for_shard else None
 
 
 def holders_of(table: Table, space: str, kind: str, name: bytes) -> Iterator[tuple[Lock, Resource]]:

@@ -11,7 +11,7 @@ from functools import cache
 from itertools import islice
 from typing import cast
 
-from dlm.node.inspection.recipes import holders_of, recipe_at
+from dlm.node.inspection.recipes import awaited_shards, holders_of, recipe_at
 from dlm.node.locks.private_names import PrivateNames
 from dlm.protocol.modes import COMPATIBLE, NAMES, NONE
 from dlm.table.copies.table_copy import Replica
@@ -59,7 +59,9 @@ class Waiters:
         count = sum(map(len, self._replica.table.waits.queued.values()))
         count += sum(resource.queued for resource in islice(self._in_private_names(), FOR_STATUS))
         is_election = cache(self._is_election)
-        blocked = (waiter for waiter in self.walk(FOR_STATUS // 16) if not is_election(waiter[1]))
+        blocked = (
+            each for each in self.walk(FOR_STATUS // 16) if not (is_election(each[1]) or awaited_shards(*each))
+        )
         return {
             "waiters": count,
             "longest_wait": self._longest(self.walk(FOR_STATUS // 16), now),
@@ -92,6 +94,8 @@ class Waiters:
                 row = self._row(lock, resource, holders[resource, lock.asked], now)
                 if recipe := recipe_at(self._replica.table, resource):
                     row["recipe"] = describe(row["space"], *recipe)
+                    if shards := awaited_shards(lock, resource):
+                        row["shards"] = name_text(shards)
                 elif PIN in resource.locks and stored_for(row["name"], resource.value) == JOB:
                     row["job"] = True
                 yield row

@@ -15,7 +15,7 @@ from itertools import islice
 from typing import Any, cast
 
 from dlm.node.inspection.questions import BATCH, Question
-from dlm.node.inspection.recipes import holders_of, recipe_at
+from dlm.node.inspection.recipes import awaited_shards, holders_of, recipe_at
 from dlm.node.locks.handles import Session
 from dlm.node.locks.lockspace_visibility import hidden_wait, may_see
 from dlm.node.node import LockNode
@@ -135,6 +135,8 @@ class _Chain:
         if (recipe := recipe_at(self._table, resource)) and recipe[0] == SEMAPHORE:
             holders = islice(holders_of(self._table, row["space"], *recipe), MAX_BLOCKERS)
             row["semaphore"] = recipe[1]
+            if shards := awaited_shards(lock, resource):
+                row["shards"] = shards
             row["permit_holders"] = [
                 {**self.party(holder, permit.name), "how": "holds", "then": []} for holder, permit in holders
             ]

@@ -262,7 +262,8 @@ class Cluster(ABC):
     def advance(self, seconds: float) -> None:
         """Let ``seconds`` pass on the cluster's clock. With real daemons, this call sleeps.
 
-        The periods of :meth:`dlm.Client.once_per` move by the same time.
+        The periods of :meth:`dlm.Client.once_per` move by the same time. Registrations and shards last, unless
+        their event loop is blocked for ``max_pause``.
 
         Raises:
             ValueError: ``seconds`` is negative or not finite.
@@ -307,8 +308,8 @@ class Cluster(ABC):
         """Wait until requests are queued for a lock, as seen by a node that has quorum.
 
         Args:
-            name: The name of a lock, a semaphore or an election.
-            count: The minimum number of waiting requests and conversions, or of standby candidates.
+            name: The name of a lock or a recipe.
+            count: The minimum number of waiting requests and conversions, standby candidates or awaited shards.
             space: The lockspace of the lock.
             timeout: How many seconds of real time to wait.
 
