@@ -457,8 +457,9 @@ class ServedNode:
 
         A client that still owes an answer is left out, because it is stopped or its event loop is blocked.
         """
-        watching = cast(DlmService, self.node.core.by_name["dlm"]).kept.watching
-        asked = (watching.keys() & self._sessions.keys()) - self.behind
+        locks = cast(DlmService, self.node.core.by_name["dlm"])
+        renewing = {handle.session for handle in locks.sessions.busy() if handle.label}
+        asked = ((locks.kept.watching.keys() | renewing) & self._sessions.keys()) - self.behind
         self.behind |= asked
         for number in asked:
             self.push(number, "dlm", "clock", {})
