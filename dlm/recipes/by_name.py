@@ -162,7 +162,7 @@ async def recipes_named(client: LockClient[Any], name: bytes, fresh: bool) -> li
             recipe = await _shards_named(client, name, fresh)
         else:
             info = await _show(client, name, suffix, fresh)
-            recipe = info and await complete(client, info, fresh)
+            recipe = await complete(client, info, fresh) if info else None
         if recipe and (recipe.kind, recipe.name) == (kind, name):
             found.append(recipe)
     return found

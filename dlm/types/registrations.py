@@ -12,7 +12,7 @@ MAX_ID = 64  #: characters that tools use
 def fields_in(label: str) -> dict[str, Any]:
     """Return the fields of a registration's label, such as ``data``. Any other label has none."""
     with suppress(ValueError, RecursionError):
-        match label.startswith("{") and json.loads(label, parse_constant=str):
+        match json.loads(label, parse_constant=str):
             case {"id": str(name)} as fields if name and name.isprintable():
                 return dict(fields)
     return {}

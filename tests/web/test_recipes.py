@@ -2,9 +2,11 @@
 
 import re
 import subprocess
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from tests.dlm.workers import Worker
 from tests.timers import LiveCluster
 from tests.waiting import until
 from tests.web.browser import MISSING, chromium
@@ -59,6 +61,21 @@ def test_the_page_names_the_real_holders(url):
         browser.call("/url", url=f"{address}/lock/default/report")
         assert "first" not in browser.wait("#reasons", "render")
         assert browser.errors() == []
+
+
+@pytest.mark.skipif(bool(MISSING), reason=f"needs {MISSING}")
+def test_the_page_knows_registries_and_shards():
+    with ThreadPoolExecutor() as pool, LiveCluster(1) as cluster, Programs() as programs:
+        locks = programs.start(cluster["a"].url, "shop")
+        Worker(pool, locks, "orders", 2).until_it_has(2)
+        with locks.registry("servers").register(), web(cluster["a"].url) as address, chromium() as browser:
+            browser.open(address)
+            assert "shard 1" in browser.wait("#names tr", "2 of 2 shards in use", scroll=True)
+            browser.click("#names a", "servers")
+            browser.wait("#summary", "1 registration")
+            browser.call("/url", url=f"{address}/lock/default/orders/shards/permits")
+            browser.wait("#holders", "shard 1")
+            assert browser.errors() == []
 
 
 #: The points of arrows that lie inside a box.

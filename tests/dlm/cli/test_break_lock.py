@@ -4,6 +4,9 @@ import subprocess
 
 import pytest
 
+import dlm
+from dlm.recipes import by_name
+
 
 def suggested(said):
     """Return the arguments of each suggested command, as a shell passes them."""
@@ -26,6 +29,19 @@ def test_a_semaphore_loses_one_permit_or_all(memory, dlm_says):
     assert [each.valid for each in permits] == [True, False, True]
     assert dlm_says("break", "x")[0] == 0
     assert not any(each.valid for each in permits)
+
+
+@pytest.mark.parametrize("kind", ["election", "semaphore"])
+def test_a_refusal_names_the_recipe(memory, dlm_says, monkeypatch, kind):
+    async def refuse(*_):
+        raise dlm.PermissionDenied("it is another user's")
+
+    locks = memory.connect("a")
+    held = locks.election("x").campaign() if kind == "election" else locks.semaphore("x", 2).acquire()
+    monkeypatch.setattr(by_name, "_ask", refuse)
+    code, _, said = dlm_says("break", "x")
+    assert (code, held.valid) == (1, True)
+    assert said.startswith(f"dlm: the {kind} 'x' stays with process ")
 
 
 def test_a_counter_loses_its_holder_and_keeps_its_value(memory, dlm_says):
