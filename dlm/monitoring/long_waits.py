@@ -34,7 +34,10 @@ def longest_wait(status: Status, limit_us: float | None = None, site: Site | Non
     level = Level.WARNING if limit_us is not None and wait["waited_us"] > limit_us else Level.OK
     waited = f"a request has waited {duration(wait['waited_us'])}"
     holder = next((row for row in wait.get("by", ()) if row["how"] == "holds"), None)
-    if semaphore := wait.get("recipe"):
+    if shards := wait.get("shards"):  # a worker asks only for its share, so another one is slow to let go
+        cause = f"{waited} for a shard of {as_word(shards)}, because the serve of its owner has not ended"
+        details = Details(command=dlm_command("show", shards), hint="to see who has too many shards")
+    elif semaphore := wait.get("recipe"):
         holders = list(dict.fromkeys(_process(status, row) for row in semaphore["holders"]))
         holders += [f"{semaphore['others']} more"] if semaphore["others"] else []
         cause = f"{waited} for a permit of the semaphore {as_word(semaphore['name'])}"

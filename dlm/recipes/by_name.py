@@ -6,13 +6,13 @@ from a plain one with a similar name.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from typing import Any, NamedTuple
 
 from dlm.client.session import inspection
 from dlm.client.session.lock_client import LockClient
-from dlm.client.session.refusals import Title, in_terms_of
+from dlm.client.session.refusals import Title, called
 from dlm.errors import DLMError, InvalidRequest, PermissionDenied
 from dlm.protocol.arguments import MAX_RECIPE_NAME
 from dlm.protocol.permits import permits_of
@@ -140,18 +140,8 @@ async def _shards_named(client: LockClient[Any], name: bytes, fresh: bool) -> Na
 
 
 async def _show(client: LockClient[Any], name: bytes, suffix: bytes, fresh: bool) -> LockInfo | None:
-    with _called(name + suffix, Title(name, f"lock {name_text(name)!r}")):
+    with called(name + suffix, Title(name, f"lock {name_text(name)!r}")):
         return await inspection.show(client, name + suffix, fresh=fresh)
-
-
-@contextmanager
-def _called(lock: bytes, title: Title) -> Iterator[None]:
-    """Keep the name of an internal lock out of the exceptions of a ``with`` block."""
-    try:
-        yield
-    except DLMError as error:
-        in_terms_of(error, lock, title)
-        raise
 
 
 async def recipes_named(client: LockClient[Any], name: bytes, fresh: bool) -> list[Named]:
@@ -256,7 +246,7 @@ async def _take_away(self: LockClient[Any], locks: dict[bytes, dict[int | None, 
     awaited: dict[bytes, list[Holder]] = {}
     refusal: DLMError | None = None
     for key, titles in locks.items():
-        with _called(key, next(iter(titles.values()))):
+        with called(key, next(iter(titles.values()))):
             for fence in titles:
                 await _expire_overdue(self, key, fence or 0)
             for holder in await _holders(self, key):
@@ -271,7 +261,7 @@ async def _take_away(self: LockClient[Any], locks: dict[bytes, dict[int | None, 
                     error.args = (f"{title.text} stays with {holder._who_with(NO_NAMES)}: {error}",)
                     refusal = error
     for key, holders in awaited.items():
-        with _called(key, next(iter(locks[key].values()))):
+        with called(key, next(iter(locks[key].values()))):
             await _until_released(self, key, holders, broken)
     if refusal is None:
         return tuple(broken.values())

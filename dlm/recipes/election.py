@@ -23,7 +23,7 @@ from dlm.client.session.flows import Claims, blocking_call
 from dlm.client.session.handle import H, LockHandle
 from dlm.client.session.held import BlockingHandle, Held, Loss
 from dlm.client.session.lock_client import LockClient
-from dlm.client.session.refusals import Title, in_recipe_terms, recipe_name, with_holders
+from dlm.client.session.refusals import Title, called, in_recipe_terms, recipe_name, with_holders
 from dlm.client.session.requests import LockRequest
 from dlm.client.session.session import Session
 from dlm.client.session.time_options import Keep, checked_keep, checked_max_hold
@@ -378,7 +378,8 @@ class ElectionBase(ExplainsMissing, ProcessBound, Generic[T]):
             row: HolderRow | None = (await read(session, self._key))["leader"]
             return row
 
-        return _leader_from(await self._client._attempt(step, no_quorum="fail"))
+        with called(self._key, self._title):
+            return _leader_from(await self._client._attempt(step, no_quorum="fail"))
 
     async def _candidates(self, claims: Claims) -> tuple[Holder, ...]:
         """Return the waiting candidates in queue order, without the leader.

@@ -372,7 +372,8 @@ class RegistryBase(Portable, Generic[R]):
             NoQuorum: The node is not in the primary view.
             NotConnected: The daemon is unavailable.
         """
-        return dict(_data_by_id(Entries().of(await picture_of(self._options.client, claims, self._key))))
+        with refusals.called(self._key, Title(self.name, f"the registry {name_text(self.name)!r}")):
+            return dict(_data_by_id(Entries().of(await picture_of(self._options.client, claims, self._key))))
 
     def __repr__(self) -> str:
         return f"<dlm.{type(self).__name__} {name_text(self.name)!r}>"

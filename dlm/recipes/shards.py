@@ -404,7 +404,8 @@ class ShardsBase(ProcessBound, Generic[S]):
             NoQuorum: The node is not in the primary view.
             NotConnected: The daemon is unavailable.
         """
-        return self._owners_in(await picture_of(self._options.client, claims, self._key, True), Entries())
+        with refusals.called(self._key, Title(self.name, f"the shards {name_text(self.name)!r}")):
+            return self._owners_in(await picture_of(self._options.client, claims, self._key, True), Entries())
 
     def _owners_in(self, picture: Picture, entries: Entries) -> dict[int, Any]:
         workers = entries.of(picture)

@@ -75,8 +75,8 @@ def group_of(space: str, kind: str, name: bytes) -> str:
 
 
 def is_standby(wait: Wait) -> bool:
-    """True for a candidate of an election, and for the next owner of a shard. They wait by design."""
-    return "shards" in wait or ("recipe" in wait and wait["recipe"]["kind"] == ELECTION)
+    """True for a candidate of an election. It waits by design, so it is not blocked."""
+    return "recipe" in wait and wait["recipe"]["kind"] == ELECTION
 
 
 def in_recipe_terms(waits: Iterable[Wait]) -> list[Wait]:

@@ -44,12 +44,13 @@ class LongestWait(TypedDict):
     by: NotRequired[list[Blocker]]
     recipe: NotRequired[RecipeWait]
     job: NotRequired[bool]
+    shards: NotRequired[str]
 
 
 class Waiting(TypedDict):
     waiters: int
     longest_wait: LongestWait | None
-    #: The same without the candidates of elections and the next owners of shards, which wait by design.
+    #: The same without the standby candidates of elections, which wait by design.
     longest_blocked: LongestWait | None
 
 

@@ -19,7 +19,7 @@ from typing import Any
 
 from dlm.table.copies.recording import Replay, read
 from dlm.table.copies.stored_facts import STORE, load_names, load_spaces
-from dlm.table.grants.pins import PIN
+from dlm.table.grants.lock import PIN
 from dlm.table.lockspace_options import Configured
 from dlm.table.table import Table
 from tests.vsync.backup.files import read_backup

@@ -187,6 +187,16 @@ def in_terms_of(error: errors.DLMError, inner: bytes, title: Title) -> None:
         error.name = title.name
 
 
+@contextmanager
+def called(inner: bytes, title: Title) -> Iterator[None]:
+    """Apply ``in_terms_of`` to the exceptions of a ``with`` block."""
+    try:
+        yield
+    except errors.DLMError as error:
+        in_terms_of(error, inner, title)
+        raise
+
+
 def with_holders(late: errors.LockTimeout, failed: BaseException | None, what: str = "") -> errors.LockTimeout:
     """Add the holders that the node has named, if any, and return the exception.
 

@@ -15,8 +15,7 @@ from dlm.node.inspection.recipes import awaited_shards, holders_of, recipe_at
 from dlm.node.locks.private_names import PrivateNames
 from dlm.protocol.modes import COMPATIBLE, NAMES, NONE
 from dlm.table.copies.table_copy import Replica
-from dlm.table.grants.lock import Lock, State
-from dlm.table.grants.pins import PIN
+from dlm.table.grants.lock import PIN, Lock, State
 from dlm.table.grants.resource import Resource
 from dlm.table.messages import split_key
 from dlm.types.names import name_text
@@ -59,9 +58,7 @@ class Waiters:
         count = sum(map(len, self._replica.table.waits.queued.values()))
         count += sum(resource.queued for resource in islice(self._in_private_names(), FOR_STATUS))
         is_election = cache(self._is_election)
-        blocked = (
-            each for each in self.walk(FOR_STATUS // 16) if not (is_election(each[1]) or awaited_shards(*each))
-        )
+        blocked = (waiter for waiter in self.walk(FOR_STATUS // 16) if not is_election(waiter[1]))
         return {
             "waiters": count,
             "longest_wait": self._longest(self.walk(FOR_STATUS // 16), now),

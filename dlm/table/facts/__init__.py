@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 import msgpack
 
 from dlm.protocol.fact_rows import USERS
-from dlm.table.grants.pins import PIN
+from dlm.table.grants.lock import PIN
 
 if TYPE_CHECKING:
     from dlm.table.grants.resource import Resource

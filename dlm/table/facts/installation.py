@@ -17,7 +17,8 @@ from dlm.protocol.fact_rows import BUSY, CHANGED, CLOSING, KEPT, NO_SPACE, TOO_L
 from dlm.protocol.modes import VALBLK
 from dlm.table import bodies, lockspace_messages
 from dlm.table.effects import Effects, FactsInstalled, LockspaceReply, OwnershipChanged
-from dlm.table.grants.pins import PIN, set_pin
+from dlm.table.grants.lock import PIN
+from dlm.table.grants.pins import set_pin
 from dlm.table.grants.resource import Resource
 from dlm.table.lockspaces import CREATE
 from dlm.table.members import Membership

@@ -19,6 +19,8 @@ _FORMER = 32  #: bits of a lock's flags; above them: which of these bits ``grant
 
 Key = tuple[int, int, int]  #: node, session at that node, handle number in that session
 NOBODY = 0  #: the node of a parked lock. Its own would not do: a restarted node uses its session numbers again
+#: The key of a name's pin. Its session number is above that of any parked lock.
+PIN = NOBODY, 1 << 33, 0
 
 
 class State(IntEnum):

@@ -20,8 +20,7 @@ from dlm.protocol.modes import EX, NL, NOQUEUE, PERMIT, VALBLK
 from dlm.protocol.permits import FORMER_RECIPE, MISMATCH, Size, permit_name
 from dlm.table import bodies, multilock
 from dlm.table.effects import Effects, PermitChosen
-from dlm.table.grants.lock import NOBODY, UNITS, Effect, EffectKind, Lock, State
-from dlm.table.grants.pins import PIN
+from dlm.table.grants.lock import NOBODY, PIN, UNITS, Effect, EffectKind, Lock, State
 from dlm.table.grants.resource import Resource
 from dlm.table.members import Membership
 from dlm.table.names.directory import HANDOVER, PRIVATE, SHARED

@@ -13,16 +13,13 @@ from enum import IntEnum
 from typing import TYPE_CHECKING
 
 from dlm.protocol.modes import NL
-from dlm.table.grants.lock import NOBODY, UNITS, Lock, State
+from dlm.table.grants.lock import NOBODY, PIN, UNITS, Lock, State
 
 if TYPE_CHECKING:
     from dlm.table.deadlocks.waits import WaitIndex
     from dlm.table.grants.resource import Resource
     from dlm.table.lockspaces import Space
 
-
-#: The key of a name's pin. Its session number is above that of any parked lock.
-PIN = NOBODY, 1 << 33, 0
 
 _USERS = 1 << 32
 _OTHERS_RW = 0o006

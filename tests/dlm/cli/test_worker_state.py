@@ -166,7 +166,7 @@ def test_ls_has_one_row_for_each(registered, workers, dlm_says, options):
     ]
 
 
-def test_the_next_owner_of_a_shard_is_not_blocked(handover, memory, dlm_says):
+def test_a_handover_that_is_stuck_is_reported(handover, memory, dlm_says):
     rows = [row.split() for row in dlm_says("ls", "--waiting")[1].splitlines()[1:]]
     assert [(row[0], row[3], row[6], row[-1]) for row in rows] == [("orders", "shard", "young", "old")] * 2
     waits = json.loads(dlm_says("ls", "--waiting", "--json")[1])["waits"]
@@ -174,7 +174,7 @@ def test_the_next_owner_of_a_shard_is_not_blocked(handover, memory, dlm_says):
     why = memory.connect("b").why("orders/shards/permits")
     assert (why.waits[0].shards, "semaphore" in str(why)) == (b"orders", False)
     memory.advance(2)
-    assert longest_wait(memory._status("b"), 1) is None
+    assert "for a shard of orders" in str(longest_wait(memory._status("b"), 1))
 
 
 def test_the_live_page_has_their_names_and_no_data(handover, registered, memory):
@@ -183,7 +183,7 @@ def test_the_live_page_has_their_names_and_no_data(handover, registered, memory)
     rows = [(row["name"], row["mode"], row["waiters"]) for row in names]
     assert rows == [(b"orders", "workers", 0), (b"orders", "shards", 2), (b"workers", "registry", 0)]
     assert "port" not in repr(names)
-    assert (page.overview()["waits"], page.overview()["standbys"]) == ([], 2)
+    assert {(wait["name"], wait["asked"]) for wait in page.overview()["waits"]} == {(b"orders", "shard")}
 
 
 def test_history_has_the_ids_even_after_the_end(memory, pool, dlm_says):

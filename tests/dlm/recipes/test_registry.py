@@ -127,8 +127,10 @@ def test_an_observer_does_not_take_its_outage_for_an_empty_registry(nodes):
         watcher = Watcher(registry.watch())
         assert watcher.next() == {me.id: 1}
         nodes.partition("c")
-        with pytest.raises(dlm.NoQuorum):
-            registry.members()
+        cut_off = nodes.connect("c")
+        for read in registry.members, cut_off.shards("w", 1).owners, cut_off.election("w").leader:
+            with pytest.raises(dlm.NoQuorum, match=r"^the [a-z ]+ 'w': "):
+                read()
         me.update(2)
         nodes.heal()
         assert watcher.next() == {me.id: 2}

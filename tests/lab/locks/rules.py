@@ -31,9 +31,8 @@ from dlm.table import bodies, multilock
 from dlm.table.copies.backlog import HeldBack, Installed
 from dlm.table.copies.provisional import PROVISIONAL_ASIDE
 from dlm.table.deadlocks import breaking as deadlock
-from dlm.table.grants.lock import Key, Lock, LockEffects, State, Step
+from dlm.table.grants.lock import PIN, Key, Lock, LockEffects, State, Step
 from dlm.table.grants.permits import ANCHOR
-from dlm.table.grants.pins import PIN
 from dlm.table.grants.resource import Resource
 from dlm.table.messages import Kind, key_of
 from dlm.table.multilock import keys_of

@@ -16,7 +16,7 @@ from dlm.node.failures.node_fencing import STARTUP_US
 from dlm.node.service import DlmService
 from dlm.plugin import service as make_service
 from dlm.protocol.modes import COMPATIBLE, NAMES, NONE
-from dlm.table.grants.pins import PIN
+from dlm.table.grants.lock import PIN
 from dlm.table.lockspace_options import PLAIN, Options
 from tests.lab.locks.client_requests import ClientRequests
 from tests.lab.locks.failure_rules import FailureRules

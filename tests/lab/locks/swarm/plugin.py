@@ -12,7 +12,7 @@ from typing import Any
 from dlm.node.service import DlmService
 from dlm.protocol import restart_limits
 from dlm.protocol.modes import NONE
-from dlm.table.grants.pins import PIN
+from dlm.table.grants.lock import PIN
 from dlm.table.lockspace_options import Options
 from tests.lab.locks.node_failures import sections
 from tests.lab.locks.programs.late.tasks import Judges
