@@ -16,10 +16,10 @@ also replaces the round trip where the ring cannot make one.
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
+from itertools import islice
 
 from dlm.node.locks.deferred_replies import known_here
 from dlm.node.locks.parked_locks import ParkedLocks
@@ -30,11 +30,22 @@ from dlm.table.copies.schedule import Stage
 from dlm.table.copies.table_copy import Replica, State
 from dlm.table.messages import Kind
 from dlm.table.names.directory import PRIVATE, SHARED
+from dlm.types.recipe_names import ELECTION, SUFFIXES
 from vsync.types.views import NO_RING
 
 RETRY_US = 10_000  #: between looks at a name that waits for a lease, a grace period or a recovery
 AT_ONCE = 128  #: reads that are continued in one turn
+_LEADER = SUFFIXES[ELECTION]
 _PROBE = 0, 0, 0, 0, b"probe"  #: the fields of that KEEP after its name. No session has the number 0
+
+
+@dataclass(slots=True)
+class _Trip:
+    """One round trip, for all reads that had begun before it."""
+
+    membership: int = -1  #: in which it has succeeded; see ``start_over``
+    mark: Mark = NO_RING, 0  #: of the probe that has replaced it
+    is_ordered: bool = False  #: there was such a probe
 
 
 @dataclass(slots=True, eq=False)
@@ -43,26 +54,39 @@ class Read:
 
     session: int
     key: bytes
-    on_ready: Callable[[Read], None]  #: It must call ``Reads.finish``, now or later.
+    on_ready: Callable[[Read], None]  #: It must call ``Reads.finish``, now or later. Until then it can be repeated.
     on_cut_off: Callable[[Read], None]  #: The node has no quorum. The read goes on unless this finishes it.
     shows_holders: bool = True  #: else it needs only the value of a fact, which no overdue lock affects
-    is_current: bool = False
-    is_active: bool = False  #: it is in a queue or in a round trip
     mark: Mark = NO_RING, 0  #: the messages that have to be applied first
+    trip: _Trip = field(default_factory=_Trip)
+
+
+Queue = dict[Read, None]  #: Oldest first. A view moves whole queues, so it costs no call for each read.
 
 
 class Reads:
-    """The unanswered reads of one node."""
+    """The unanswered reads of one node. Each is in exactly one queue, and may also be ``_untold``."""
 
     def __init__(self, replica: Replica, parked: ParkedLocks, stop: Stop) -> None:
         self._replica, self._parked, self._stop = replica, parked, stop
-        self._open: dict[int, dict[Read, None]] = {}  # by session
-        self._due: deque[Read] = deque()
-        self._behind: list[Read] = []  # until the table has applied more than ``_applied``
-        self._delayed: list[Read] = []  # until ``_retry_at``
-        self._applied = self._retry_at = 0
-        self.are_waiting = False
+        self._open: dict[int, Queue] = {}  # by session
+        self._due: Queue = {}
+        self._behind: Queue = {}  # until the table has applied more than ``_applied``
+        self._delayed: Queue = {}  # until ``_retry_at``
+        self._before_trip: Queue = {}
+        self._in_trip: Queue = {}
+        self._ready: Queue = {}  # their replies wait for all members
+        self._untold: Queue = {}  # they have yet to hear that the node has no quorum
+        self._trip: _Trip | None = None  # the one that is under way
+        self._next_trip = _Trip()
+        self._applied = self._retry_at = self._membership = 0
         replica.schedule.add(Stage.LOCKS, self, "are_waiting", self._next_deadline, self._run)
+        replica.schedule.add(Stage.BACKGROUND, self, "_untold", lambda: replica.now, self._tell_cut_off)
+
+    @property
+    def are_waiting(self) -> bool:
+        """True if a read needs a turn, now or later."""
+        return bool(self._due or self._behind or self._delayed or (self._before_trip and self._trip is None))
 
     def add(self, read: Read) -> None:
         """Begin a read."""
@@ -73,6 +97,7 @@ class Reads:
         if self._lacks_quorum():
             read.on_cut_off(read)
         self._advance(read)
+        self._begin_trip()
 
     def is_open(self, read: Read) -> bool:
         """False after ``finish``, and when its session has closed."""
@@ -84,28 +109,40 @@ class Reads:
             del self._open[read.session][read]
             if not self._open[read.session]:
                 del self._open[read.session]
+            for queue in (*self._queues(), self._untold):
+                if queue:
+                    queue.pop(read, None)
 
     def close(self, session: int) -> None:
         """A client has gone."""
-        self._open.pop(session, None)
+        for read in list(self._open.get(session, ())):
+            self.finish(read)
+
+    def _queues(self) -> tuple[Queue, ...]:
+        return self._due, self._behind, self._delayed, self._before_trip, self._in_trip, self._ready
 
     # -- views
 
     def frozen(self) -> None:
         """The node has left its primary view, or that view has no table."""
-        for read in self._all() if self._lacks_quorum() else ():
+        if self._lacks_quorum():
+            for queue in self._queues():
+                self._untold |= queue
+            self._tell_cut_off(self._replica.now)
+
+    def _tell_cut_off(self, now: int) -> None:
+        if not self._lacks_quorum():
+            self._untold.clear()
+        for _ in range(min(len(self._untold), AT_ONCE)):
+            read, _ = self._untold.popitem()
             read.on_cut_off(read)
+        self._replica.schedule.invalidate()
 
     def start_over(self) -> None:
         """This node's membership has ended, and with it the probes and the replies that waited for all members."""
-        self._applied = -1
-        for read in self._all():
-            read.is_current = False
-            if not read.is_active:
-                self._queue(read, self._due)
-
-    def _all(self) -> list[Read]:
-        return [read for reads in self._open.values() for read in reads]
+        self._membership += 1
+        self._make_due(self._behind)
+        self._make_due(self._ready)
 
     def _lacks_quorum(self) -> bool:
         return self._replica.state is State.NO_QUORUM or self._replica.store.waits_for_copies
@@ -113,33 +150,55 @@ class Reads:
     # -- the three steps
 
     def _advance(self, read: Read) -> None:
-        replica, read.is_active = self._replica, False
+        outbox, trip = self._replica.outbox, read.trip
         if not self.is_open(read):
             return
-        if not replica.outbox.passed(read.mark):
+        # No holder can change a fact without a quorum, so a vanished node cannot have a newer value.
+        is_fact = not read.shows_holders and read.key in self._replica.table.facts.rows
+        if not (outbox.passed(read.mark) and outbox.passed(trip.mark)):
             self._queue(read, self._behind)
-        elif not self.may_tell((read.key,)):
+        elif not self.may_tell(() if is_fact else (read.key,)):
             self._queue(read, self._delayed)
-        elif not read.is_current:
-            read.is_active = True
-            replica.host.confirm_view(partial(self._confirmed, read))
+        elif trip.membership != self._membership:
+            self._queue(read, self._before_trip)
+            read.trip = self._next_trip
+        elif not trip.is_ordered and self._may_be_unknown(read.key):
+            read.trip = self._with_probe(_Trip(self._membership), read.key)
+            self._queue(read, self._behind)
         elif not self.is_shared(read.key) or (read.shows_holders and self.expire_overdue((read.key,))):
             self._queue(read, self._behind)
         else:
+            self._ready[read] = None
             read.on_ready(read)
 
-    def _confirmed(self, read: Read, is_confirmed: bool) -> None:
+    def _begin_trip(self) -> None:
+        if self._before_trip and self._trip is None:
+            self._trip, self._next_trip = self._next_trip, _Trip()
+            self._in_trip, self._before_trip = self._before_trip, {}
+            self._replica.host.confirm_view(partial(self._end_trip, self._membership))
+
+    def _end_trip(self, membership: int, is_confirmed: bool) -> None:
         """This is no input of the lock service, so it may come in the middle of a long event or a view change."""
-        replica = self._replica
+        replica, trip, self._trip = self._replica, self._trip, None
+        assert trip is not None
         replica.now = replica.table.now = replica.host.now
-        read.is_current = is_confirmed or replica.complete
-        if not is_confirmed:
-            replica.send(Kind.KEEP, (read.key, *_PROBE), (read.key,))
-            read.mark = replica.outbox.mark()
+        if is_confirmed:
+            trip.membership = membership
+        elif self._in_trip and replica.complete:
+            self._with_probe(trip, next(iter(self._in_trip)).key).membership = self._membership
+        self._make_due(self._in_trip)
         if is_confirmed and not replica.backlog.busy:
-            self._advance(read)
-        else:
-            self._queue(read, self._due)
+            self._continue()
+
+    def _with_probe(self, trip: _Trip, key: bytes) -> _Trip:
+        self._replica.send(Kind.KEEP, (key, *_PROBE), (key,))
+        trip.mark, trip.is_ordered = self._replica.outbox.mark(), True
+        return trip
+
+    def _may_be_unknown(self, key: bytes) -> bool:
+        """True if a leader may have announced itself by a conversion, on a private name that has yet to arrive."""
+        table = self._replica.table
+        return key.endswith(_LEADER) and not table.spaces.options(key).settles and table.peek(key) is None
 
     def may_tell(self, keys: Iterable[bytes]) -> bool:
         """True if no holder of these names can be missing from the table. A grant waits for the same reasons."""
@@ -180,27 +239,36 @@ class Reads:
 
     # -- waiting
 
-    def _queue(self, read: Read, queue: list[Read] | deque[Read]) -> None:
+    def _queue(self, read: Read, queue: Queue) -> None:
         if queue is self._behind and not queue:
             self._applied = self._replica.table.applied
         if queue is self._delayed and not queue:
             self._retry_at = self._replica.now + RETRY_US
-        queue.append(read)
-        read.is_active = self.are_waiting = True
+        queue[read] = None
+        if queue is not self._before_trip:  # the end of the round trip under way does that
+            self._replica.schedule.invalidate()
+
+    def _make_due(self, queue: Queue) -> None:
+        self._due |= queue
+        queue.clear()
         self._replica.schedule.invalidate()
 
     def _next_deadline(self) -> int | None:
-        if self._due or (self._behind and self._replica.table.applied != self._applied):
+        has_caught_up = self._behind and self._replica.table.applied != self._applied
+        if self._due or has_caught_up or (self._before_trip and self._trip is None):
             return self._replica.now
         return self._retry_at if self._delayed else None
 
     def _run(self, now: int) -> None:
         if self._behind and self._replica.table.applied != self._applied:
-            self._due += self._behind
-            self._behind.clear()
+            self._make_due(self._behind)
         if self._delayed and now >= self._retry_at:
-            self._due += self._delayed
-            self._delayed.clear()
-        for _ in range(min(len(self._due), AT_ONCE)):
-            self._advance(self._due.popleft())
-        self.are_waiting = bool(self._due or self._behind or self._delayed)
+            self._make_due(self._delayed)
+        self._continue()
+        self._begin_trip()
+
+    def _continue(self) -> None:
+        for read in list(islice(self._due, AT_ONCE)):
+            if read in self._due:
+                del self._due[read]
+                self._advance(read)

@@ -14,14 +14,15 @@ Invariants:
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Iterator, Sequence
 from functools import partial
+from itertools import islice
 from typing import Any, NamedTuple
 
-from dlm.node.jobs import PacedJobs
 from dlm.node.locks.confirmations import Confirmations
 from dlm.node.locks.handles import Sessions
-from dlm.node.observing.reads import RETRY_US, Read, Reads
+from dlm.node.observing.reads import AT_ONCE, RETRY_US, Read, Reads
 from dlm.node.observing.rows import GATE, permit_keys, rows_of, shared
 from dlm.protocol.arguments import BadArgument
 from dlm.table import turn_budget
@@ -105,17 +106,18 @@ class Topic:
 class Watches:
     """Those of one node."""
 
-    def __init__(
-        self, replica: Replica, sessions: Sessions, reads: Reads, confirmations: Confirmations, jobs: PacedJobs
-    ) -> None:
+    def __init__(self, replica: Replica, sessions: Sessions, reads: Reads, confirmations: Confirmations) -> None:
         self._replica, self._sessions, self._reads = replica, sessions, reads
-        self._host, self._confirmations, self._jobs = replica.host, confirmations, jobs
+        self._host, self._confirmations = replica.host, confirmations
         self._shares = Shares(limits.LOCK_WATCHES, replica.host.config.uid)
         self._by_session: dict[int, dict[int, Watch]] = {}
         self.topics: dict[tuple[bytes, bool], Topic] = {}
         self._due: dict[Topic, None] = {}
         self._delayed: dict[Topic, None] = {}  # until ``_retry_at``, unless a change comes first
+        self._sending: deque[Iterator[int]] = deque()  # jobs of ``_send``, which share the budget of a turn
+        self._outdated: list[Topic] = []  # their watches have yet to begin again
         self._retry_at = self._change_number = 0
+        replica.schedule.add(Stage.BACKGROUND, self, "_outdated", lambda: replica.now, self._begin_again)
         replica.schedule.add(Stage.LOCKS, self, "topics", self._next_deadline, self._run, quiet=True)
 
     # -- requests
@@ -176,10 +178,26 @@ class Watches:
 
     def start_over(self) -> None:
         """The node has left its primary view, or has given up its table."""
-        for topic in list(self.topics.values()):
-            for watch in list(topic.watches):
-                self._leave_topic(watch)
+        self._outdated += self.topics.values()
+        self._forget_topics()
+        self._replica.schedule.invalidate()
+
+    def _forget_topics(self) -> None:
+        for each in self.topics, self._due, self._delayed, self._sending:
+            each.clear()
+        self._replica.table.history.on_touch = None
+
+    def _begin_again(self, now: int) -> None:
+        for _ in range(AT_ONCE):
+            if self._outdated and not self._outdated[-1].watches:
+                self._outdated.pop()
+            elif self._outdated:
+                watch, _ = self._outdated[-1].watches.popitem()
+                watch.topic = None
                 self._begin(watch)
+
+    def _is_current(self, topic: Topic) -> bool:
+        return self.topics.get((topic.key, bool(topic.gate))) is topic
 
     def _begin(self, watch: Watch) -> None:
         watch.read = Read(
@@ -207,12 +225,12 @@ class Watches:
             return
         del topic.watches[watch]
         watch.topic = None
-        if not topic.watches:
+        if not topic.watches and self._is_current(topic):
             del self.topics[watch.subject]
             self._due.pop(topic, None)
             self._delayed.pop(topic, None)
-        if not self.topics:
-            self._replica.table.history.on_touch = None
+            if not self.topics:
+                self._forget_topics()
 
     # -- reviews
 
@@ -232,7 +250,7 @@ class Watches:
             self._replica.schedule.invalidate()
 
     def _next_deadline(self) -> int | None:
-        if self._due or self._change_number != self._replica.table.change_number:
+        if self._due or self._sending or self._change_number != self._replica.table.change_number:
             return self._replica.now
         return self._retry_at if self._delayed else None
 
@@ -245,11 +263,20 @@ class Watches:
             self._due |= self._delayed
             self._delayed.clear()
         left = turn_budget.TURN_BUDGET
-        for topic in list(self._due):
-            if left <= 0:
-                return
-            if topic in self._due:
+        for topic in list(islice(self._due, left)):
+            if left > 0 and topic in self._due:
                 left -= self._review(topic)
+        left = turn_budget.TURN_BUDGET
+        while self._sending and left > 0:
+            left = self._continue_sending(self._sending.popleft(), left)
+
+    def _continue_sending(self, job: Iterator[int], left: int) -> int:
+        for cost in job:
+            left -= cost
+            if left <= 0:
+                self._sending.append(job)
+                break
+        return left
 
     def _review(self, topic: Topic) -> int:
         """Compare the touched names with what was shown, if they are settled. Return the cost."""
@@ -269,17 +296,17 @@ class Watches:
         difference, cost = self._compare(topic, keys)
         self._due.pop(topic, None)
         topic.touched, topic.change_number, topic.is_due, topic.is_sending = {}, table.change_number, False, True
-        send = partial(self._start_sending, self._send(topic, list(topic.watches), difference))
+        send = partial(self._start_sending, topic, self._send(topic, list(topic.watches), difference))
         if table.applied <= self._replica.replay_log.stable:
             send(True)
         else:
             self._confirmations.reply_when_stable(0, 0, send)
         return cost
 
-    def _start_sending(self, job: Iterator[int], is_stable: bool) -> None:
-        if is_stable:  # else ``start_over`` follows
+    def _start_sending(self, topic: Topic, job: Iterator[int], is_stable: bool) -> None:
+        if is_stable and self._is_current(topic):  # else ``start_over`` follows, or has come
             self._replica.schedule.invalidate()
-            self._jobs.start(job)
+            self._sending.append(job)
 
     def _compare(self, topic: Topic, keys: Sequence[bytes]) -> tuple[News | None, int]:
         """Bring ``topic.shown`` up to date. Return the difference if there is one, and the cost."""

@@ -12,6 +12,7 @@ from dlm.node.observing.rows import leader_of, shared
 from dlm.node.observing.watches import NO_QUORUM, Watch
 from dlm.node.requests.lock_requests import Args, Verb, entered_space
 from dlm.protocol import arguments
+from dlm.protocol.arguments import BadArgument
 
 
 def _read(service: LockNode, session: int, rid: int, args: Args) -> None:
@@ -21,13 +22,15 @@ def _read(service: LockNode, session: int, rid: int, args: Args) -> None:
         service.reads.finish(read)
         service.host.refuse(session, rid, "no_quorum", NO_QUORUM)
 
-    service.reads.add(Read(session, key, partial(_look, service, rid), refuse, shows_holders=not args.get("fact")))
+    service.reads.add(
+        Read(session, key, partial(_look, service, rid, args), refuse, shows_holders=not args.get("fact"))
+    )
 
 
-def _look(service: LockNode, rid: int, read: Read) -> None:
+def _look(service: LockNode, rid: int, args: Args, read: Read) -> None:
     """Reply with what the table has now, as soon as no failure can undo that."""
     replica, table, is_fact = service.replica, service.table, not read.shows_holders
-    if is_fact and (refusal := facts.refusal(replica, service.sessions[read.session].who, read.key)):
+    if refusal := _refusal(service, args, read):
         service.reads.finish(read)
         service.host.refuse(read.session, rid, refusal.code, str(refusal))
         return
@@ -48,6 +51,17 @@ def _look(service: LockNode, rid: int, read: Read) -> None:
         reply(True)
     else:
         service.replies.confirmations.reply_when_stored(read.session, rid, reply, needed)
+
+
+def _refusal(service: LockNode, args: Args, read: Read) -> BadArgument | None:
+    """The lockspace may have been released since the request, and another user may have created it again."""
+    try:
+        entered_space(service, read.session, args)
+    except BadArgument as refusal:
+        return refusal
+    return (
+        None if read.shows_holders else facts.refusal(service.replica, service.sessions[read.session].who, read.key)
+    )
 
 
 def _watch(service: LockNode, session: int, rid: int, args: Args) -> None:

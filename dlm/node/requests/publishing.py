@@ -54,7 +54,9 @@ def _admit_registration(service: LockNode, key: bytes) -> None:
         text = f"registries and shards need release 0.8 on all nodes: upgrade {names}"
         raise BadArgument(text, code="not_supported")
     resource = shared(service.table, key)
-    if resource is not None and len(resource.locks) >= labels.MAX_REGISTRATIONS:
+    if resource is None or len(resource.locks) < labels.MAX_REGISTRATIONS:
+        return
+    if not service.reads.expire_overdue((key,)):  # no registration conflicts with these, so nothing else would
         raise BadArgument(f"a registry has room for {labels.MAX_REGISTRATIONS} registrations", code="too_many")
 
 

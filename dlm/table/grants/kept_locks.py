@@ -79,6 +79,7 @@ def resume(resource: Resource, op: Op, out: LockEffects) -> None:
     else:
         old.kept = old.kept._replace(move=op.flags)
         new = _move(resource, old, key, op.pid, op.program, "resumed", "")
+        resource.follow_leader(new)
         out.append(Effect(EffectKind.MOVED, old.key))
         flags = 0 if resource.valid else VALNOTVALID
         out.append(Effect(GRANTED, key, "", new.mode, new.fence, resource.value, flags))

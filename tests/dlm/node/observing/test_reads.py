@@ -64,7 +64,7 @@ def test_a_finished_job_and_a_counter_are_read_without_a_message_and_a_reset_is_
     assert offer(reader) is True
 
 
-@fails_with(reverted(Reads._advance, "elif not read.is_current:", "elif False:"))
+@fails_with(reverted(Reads._advance, "elif trip.membership != self._membership:", "elif False:"))
 def test_a_node_that_is_cut_off_does_not_answer_from_its_old_table():
     """The others go on within its lease, because it holds no lock on the name."""
     stage = KeepStage(stable=True)
@@ -130,7 +130,7 @@ def test_a_term_waits_for_a_member_that_lags():
     assert stage.result(campaign).valid
 
 
-@fails_with(reverted(Reads._advance, "read.shows_holders and", "False and"))
+@fails_with(reverted(Reads._advance, "(read.shows_holders and", "(False and"))
 def test_a_read_expires_the_parked_term_of_a_crashed_host():
     stage = KeepStage(stable=True)
     reader, (_, term) = stage.program(2), leads(stage, 1, keep=True)

@@ -1,5 +1,6 @@
 """Edge cases of labels, reads and watches."""
 
+from dlm.node.locks import handles
 from dlm.node.observing import reads, watches
 from dlm.protocol import labels
 from dlm.protocol.modes import CR, EX, NL
@@ -79,6 +80,18 @@ def test_labelled_locks_that_became_orphans_fit_into_a_handover():
     assert stage.cluster[1].up
 
 
+def test_orphans_count_towards_the_locks_on_their_name(monkeypatch):
+    monkeypatch.setattr(handles, "LOCKS_PER_NAME", 3)
+    stage = KeepStage()
+    first, second = Raw(stage, 1), Raw(stage, 1, 910_000)
+    first.wait(*[first.ask("lock", h=h, name=b"r", mode=CR, persistent=True) for h in (1, 2)])
+    first.node.close_session(first.session)
+    stage.cluster.advance(LEASE_S / 4)
+    second.call("lock", h=1, name=b"r", mode=CR)
+    assert not second.replies[second.ask("lock", h=2, name=b"r", mode=CR)].ok
+    second.call("lock", h=3, name=b"r", mode=CR, orphan=True)
+
+
 def test_a_parked_leader_is_shown_at_the_node_where_it_was_last():
     stage = KeepStage(stable=True)
     reader, leader = stage.program(3), stage.program(1, remote=True)
@@ -121,21 +134,6 @@ def test_a_read_fails_if_its_lockspace_is_released_before_its_reply():
     assert not reader.replies[read].ok, reader.replies[read].data
 
 
-def test_a_term_that_ended_with_the_close_of_its_lockspace_is_not_shown():
-    stage = KeepStage(stable=True)
-    leader, reader = Raw(stage, 1), Raw(stage, 3)
-    leader.call("space_create", space="s")
-    reader.call("space_open", space="s")
-    leader.call("lock", h=1, space="s", name=b"e/leader", mode=EX, identity="first")
-    lag(stage, 3)
-    close = leader.ask("space_close", space="s")
-    stage.cluster.advance(LEASE_S / 20)
-    is_confirmed, read = close in leader.replies, reader.ask("read", space="s", name=b"e/leader")
-    stage.cluster.advance(LEASE_S / 20)
-    stage.cluster.network.drop = None
-    assert reader.wait(read)["leader"] is None or not is_confirmed
-
-
 def test_a_leader_that_has_announced_itself_with_a_conversion_is_shown():
     """So does the library of 0.7.0. Its name is private, and a member that lags does not know the name."""
     stage = KeepStage(stable=False)
@@ -174,7 +172,7 @@ def test_watches_that_have_ended_without_a_quorum_leave_nothing_behind():
         client.ask("unwatch", w=1)
     client.node.close_session(client.session)
     stage.cluster.advance(LEASE_S)
-    assert len(locker.reads._delayed) < reads.AT_ONCE
+    assert not any(locker.reads._queues())
 
 
 def calls_per_input(stage, node, patch, owner, method):
@@ -224,7 +222,7 @@ def test_a_change_of_many_watched_names_is_pushed_in_short_steps(monkeypatch):
 
 
 def test_a_registration_does_not_go_on_unseen_at_a_daemon_of_0_7_0(monkeypatch):
-    """The library resumes the lock there without its label, and does not notice that it has vanished."""
+    """The lock is resumed there without its label."""
     stage = KeepStage(stable=True)
     reader, worker = stage.program(3), stage.program(1, remote=True)
     me = stage.call(worker, worker.client.registry("w", max_pause=100, keep=True).register("data").__aenter__)
