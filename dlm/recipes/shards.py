@@ -6,13 +6,13 @@ semaphore below that name. Each worker computes its *share* from the order of th
 
 Rules (docs/design/observing.md has their reasons):
 
-S1. A shard's lock excludes every other owner, whatever the workers believe about each other.
-S2. A seat releases a valid lock only after its ``serve`` has ended.
-S3. The shares add up to the number of shards, and the older workers get the remainder. So no share rises when a
+W1. A shard's lock excludes every other owner, whatever the workers believe about each other.
+W2. A seat releases a valid lock only after its ``serve`` has ended.
+W3. The shares add up to the number of shards, and the older workers get the remainder. So no share rises when a
     worker comes, and none falls when one goes.
-S4. A worker with too many seats first gives up those that own nothing.
-S5. A worker that stops first gives up its share, and serves on until its successors are waiting.
-S6. The oldest worker's number of shards counts. A worker with another number gets no share.
+W4. A worker with too many seats first gives up those that own nothing.
+W5. A worker that stops first gives up its share, and serves on until its successors are waiting.
+W6. The oldest worker's number of shards counts. A worker with another number gets no share.
 """
 
 from __future__ import annotations
@@ -91,7 +91,7 @@ class Shard(ShardBase[Held]):
 
 
 def share_of(worker: str, workers: Sequence[str], count: int) -> int:
-    """Return how many shards a worker should own (S3). ``workers`` are all ids, oldest first."""
+    """Return how many shards a worker should own (W3). ``workers`` are all ids, oldest first."""
     each, remainder = divmod(count, len(workers))
     return each + (workers.index(worker) < remainder)
 
@@ -142,7 +142,7 @@ class Seat:
                         worker.driver, lambda: held._poll_until(lambda: is_lost(held) or not held._loss_now(), None)
                     )
         finally:
-            claims._abandon()  # S2
+            claims._abandon()  # W2
             if self.held is not None:
                 worker.registered.renewer.remove(self.held)
                 self.held._push_out()
@@ -252,7 +252,7 @@ class Worker:
             observer.claims._abandon()
 
     def _resize(self, share: int) -> None:
-        self._seats.sort(key=lambda seat: seat.held is None)  # S4
+        self._seats.sort(key=lambda seat: seat.held is None)  # W4
         self._leaving = [seat for seat in self._leaving if not seat.ended.settled] + self._seats[share:]
         surplus, self._seats = self._seats[share:], self._seats[:share]
         for seat in reversed(surplus):  # the requests first, or they would get this worker's own shards
@@ -262,7 +262,7 @@ class Worker:
             self._seats.append(seat)
 
     async def _await_successors(self) -> None:
-        """S5. Its registration stays until the end, because ``owners`` needs the data."""
+        """W5. Its registration stays until the end, because ``owners`` needs the data."""
         self._resize(sum(seat.held is not None for seat in self._seats))
         if self._client._connection.state()[0] != "open":
             return
@@ -415,7 +415,7 @@ class ShardsBase(ProcessBound, Generic[S]):
         return {number: data[worker] for number, worker in sorted(owned) if worker in data}
 
     def _agreeing(self, entries: Sequence[Entry]) -> list[Entry]:
-        """Return the workers that have a share. Raises ``InvalidRequest`` if the oldest disagrees (S6)."""
+        """Return the workers that have a share. Raises ``InvalidRequest`` if the oldest disagrees (W6)."""
         staying = [each for each in entries if "shards" in each.fields and not each.fields.get("leaving")]
         if staying and (theirs := staying[0].fields["shards"]) != self.count:
             text = f"the workers of {name_text(self.name)!r} have {theirs} shards, not {self.count}"

@@ -12,10 +12,11 @@ from msgpack import packb, unpackb
 
 from dlm.errors import InvalidRequest
 from dlm.protocol import idle_page
+from dlm.protocol.labels import LEADER_HEAD
 from dlm.protocol.modes import EX
 from dlm.protocol.permits import Size
-from dlm.recipes import counter, election, semaphore
-from dlm.recipes.former_release import Membership
+from dlm.recipes import counter, semaphore
+from dlm.recipes.former_release import Membership, leader_in
 from dlm.tooz_driver.encoding import Record
 from tests.fuzz.freezing import frozen
 from tests.fuzz.network_targets import ordered_messages
@@ -74,7 +75,7 @@ class Welcomes(Target):
         if page is not None:
             with contextlib.closing(page), contextlib.suppress(LeasePageError):
                 page.read()
-        election.LEADER_HEAD.pack(1, welcome["node"]["id"], welcome["session"])
+        LEADER_HEAD.pack(1, welcome["node"]["id"], welcome["session"])
         assert type(welcome["node"]["name"]) is type(welcome["cluster"]) is str
         return True
 
@@ -206,7 +207,7 @@ class ValueBlocks(Target):
         permits = semaphore.Semaphore(None, "x", 2)
         readers = {
             Size(2, False).recorded(b""): lambda held: permits._mismatch(held.value),
-            election.LEADER_HEAD.pack(1, 2, 3) + "wéb".encode(): election.leader_in,
+            LEADER_HEAD.pack(1, 2, 3) + "wéb".encode(): leader_in,
             b"-12": lambda held: counter.Counter(None, "x")._number(held.value),
             Record(1, 2, 3, b"x").pack(): lambda held: Record.read(held.value),
         }

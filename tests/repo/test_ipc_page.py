@@ -34,7 +34,8 @@ def test_every_verb_is_listed():
     group = {*re.findall(r'"(\w+)": self\._request_', source), *re.findall(r'verb == "(\w+)"', source)}
     assert {"join", "flush"} <= group
     assert group <= listed("Service `group`")
-    assert set(verbs.VERBS) <= listed("Service `dlm`", "Kept locks")
+    of_locks = "Service `dlm`", "Observing", "Facts and lockspaces", "Inspection", "Kept locks"
+    assert set(verbs.VERBS) <= listed(*of_locks)
     assert set(status.VERBS) == listed("Service `node`")
     assert set(nodes.VERBS) == listed("Service `nodes`")
     assert set(STATES) <= listed("Service `states`")

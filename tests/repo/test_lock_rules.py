@@ -23,7 +23,8 @@ def named(link: str) -> set[str]:
 
 def test_every_cited_id_is_defined():
     known = defined(PAGE) | named("locks.md") | named("kept-locks.md") | named("hold-limits.md")
-    known |= named("semaphores.md")
+    known |= named("semaphores.md") | named("observing.md")
+    known |= set(re.findall(r"^(W\d)\. ", (ROOT / "dlm/recipes/shards.py").read_text(), re.MULTILINE))
     moments = named("../../tests/regressions/lock-recovery.md")  # only the mutants cite these
     cited = {
         (str(path.relative_to(ROOT)), rule)

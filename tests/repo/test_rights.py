@@ -56,7 +56,7 @@ def may(user, service, verb, who):
         cores.call(1, "dlm", "record", CALLER)
     before = cores.call(1, "dlm", "show", **LOCK)
     locks = [{"h": 1}] if verb == "unlock_all" else [(b"other", NL)]
-    rid, args = 1000, {"mode": NL, "node": 1, "position": 0, "force": 2, "locks": locks, **LOCK}
+    rid, args = 1000, {"mode": NL, "node": 1, "position": 0, "force": 2, "locks": locks, "w": 1, **LOCK}
     if verb in ("keep", "auto_keep", "resume"):
         args |= {"secret": bytes(16), "move": 1}
     if verb == "break":

@@ -230,7 +230,7 @@ def test_a_task_that_still_works_learns_of_the_release_and_publishes_nothing(riv
 @pytest.mark.parametrize(
     ("take", "last_step"),
     [
-        (KINDS["term"], "dlm.recipes.election.TermBase._announce"),
+        (KINDS["term"], "dlm.recipes.former_release.Announcer._announce"),
         (lambda locks: locks.acquire("x", keep=True), "dlm.client.session.handle.LockHandle._keep_now"),
         (lambda locks: locks.acquire_all("x", keep=True), "dlm.client.session.handle.LockHandle._keep_now"),
     ],
@@ -250,6 +250,7 @@ def test_a_block_does_not_own_what_a_call_has_yet_to_return(rival, monkeypatch, 
 
     is_granted, may_return = asyncio.Event(), asyncio.Event()
     monkeypatch.setattr(last_step, stall)
+    monkeypatch.setattr("dlm.recipes.election._is_published", lambda held: False)  # as beside a node of 0.7.0
     asyncio.run(main())
 
 

@@ -18,7 +18,7 @@ COVERED = set()  #: the public methods that they use
 LEFT_OUT = {
     "it only makes an object, whose locks go through acquire or acquire_all": """
         Client.barrier Client.counter Client.election Client.semaphore Client.synchronized Client.exclusive
-        Client.shared Client.transaction""",
+        Client.shared Client.transaction Client.registry Client.shards""",
     "it asks the node by Client._call, as the call `ask` does, and touches no handle": """
         Client.contenders Client.failures Client.held_at Client.history Client.holders Client.ls Client.snapshot
         Client.spaces Client.waiting Client.why Client.create_space Client.set_space Client.recoveries
