@@ -14,6 +14,7 @@ from dlm.protocol.modes import CR, VALBLK
 from dlm.table import bodies
 from dlm.table.effects import Counted, Effects
 from dlm.table.grants import pins
+from dlm.table.grants.lock import PIN
 from dlm.table.grants.resource import Resource
 from dlm.table.members import Membership
 from dlm.table.messages import split_key
@@ -50,7 +51,7 @@ def _count(table: TableState, count: bodies.Count) -> bytes | str:
         return NEEDS_LOCK
     value = b"%d" % (int(resource.value or count.start) + count.amount)
     account = pins.Purpose.COUNTER.account(count.uid)
-    has_room = pins.PIN in resource.locks or _has_room(table, account, count.quota)
+    has_room = PIN in resource.locks or _has_room(table, account, count.quota)
     if len(value) > space.value_limit or not has_room:
         return NEEDS_LOCK
     if entry is None:
@@ -69,5 +70,5 @@ def _has_room(table: TableState, account: int, quota: int) -> bool:
         return True
     if not (quota and table.deferred):
         return False
-    pinned = table.waits.locks[*pins.PIN[:2], account].values()
+    pinned = table.waits.locks[*PIN[:2], account].values()
     return sum(resource.name in table.facts.rows for resource in pinned) < quota

@@ -7,7 +7,7 @@ import pytest
 import dlm
 from dlm.node import facts
 from dlm.node.requests import verbs
-from dlm.table.grants import pins
+from dlm.table.grants.lock import PIN
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
 from tests.lab.locks.swarm.run import run_seed
 
@@ -79,7 +79,7 @@ def test_only_the_local_and_remote_clients_of_one_user_share_a_record():
     for uid in (0, 1001):
         assert isinstance(runs(stage, 1, 2, uid=uid), dlm.PermissionDenied)
     stage.cluster.advance(LEASE_S)
-    assert list(stage.locks.lockers[2].table.find(b"\0r").resource.locks) == [pins.PIN]
+    assert list(stage.locks.lockers[2].table.find(b"\0r").resource.locks) == [PIN]
 
 
 def test_a_user_has_a_quota_and_a_reset_frees_it(monkeypatch):
@@ -106,7 +106,7 @@ def test_a_pin_from_an_earlier_view_is_void():
     stage.start(3)
     send(*late[0])
     stage.cluster.advance(LEASE_S)
-    assert pins.PIN not in replica.table.find(b"\0r").resource.locks
+    assert PIN not in replica.table.find(b"\0r").resource.locks
 
 
 @pytest.mark.long
