@@ -15,8 +15,9 @@ from unittest.mock import patch
 
 import click
 
-from tests.lab.feature_bench.loads import EXTRA_LOADS, LOADS, USUAL_LOADS
-from tests.lab.feature_bench.operations import COMMANDS, LARGE, ROWS, operations
+from tests.lab.feature_bench.deploys import DEPLOYS, deploys
+from tests.lab.feature_bench.loads import EXTRA_LOADS, USUAL_LOADS
+from tests.lab.feature_bench.operations import COMMANDS, LARGE, operations
 from tests.lab.feature_bench.rates import rates
 from tests.lab.feature_bench.results import BASE, INTERFACES, PEERS, Line, Options
 from tests.lab.lock_bench.compare.checkout import PACKAGES
@@ -29,7 +30,8 @@ COLUMNS = (
     "ROW", "SYSTEM", "VALUE", "UNIT", "CPU/OP", "MSG/OP", "FRAMES/OP", "PEER", "RATIO", "LOWEST", "HIGHEST",
     "VS MEMORY", "VS BASE",
 )  # fmt: skip
-EPILOG = f"Rows: {', '.join([*USUAL_LOADS, *COMMANDS])}\n\nOnly with --only: {', '.join([*EXTRA_LOADS, *LARGE])}"
+USUAL, EXTRA = [*USUAL_LOADS, *COMMANDS], [*EXTRA_LOADS, *DEPLOYS, *LARGE]
+EPILOG = f"Rows: {', '.join(USUAL)}\n\nOnly with --only: {', '.join(EXTRA)}"
 DIRECTORY = click.Path(exists=True, file_okay=False, resolve_path=True, path_type=Path)
 
 
@@ -59,7 +61,7 @@ def bench(as_json: bool, **chosen: Any) -> None:
     found: list[Line] = []
     try:
         with _bytecode_cache():
-            for line in itertools.chain(rates(options), operations(options)):
+            for line in itertools.chain(rates(options), deploys(options), operations(options)):
                 found.append(line)
                 tell(" ".join(_cells(line)[:4]))
     finally:  # a run takes minutes, so an error does not discard the finished rows
@@ -81,7 +83,7 @@ def _bytecode_cache() -> Iterator[None]:
 
 def _validate(options: Options) -> None:
     for pattern in options.only:
-        if not matching([*LOADS, *ROWS], pattern):
+        if not matching([*USUAL, *EXTRA], pattern):
             raise click.UsageError(f"no row matches {pattern}")
     if BASE in options.systems and options.base is None:
         raise click.UsageError("-s base needs --base")

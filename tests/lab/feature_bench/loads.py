@@ -6,6 +6,7 @@ from typing import NamedTuple
 
 KEYS = 1000  #: of a dictionary
 VALUE_BYTES = 64  #: of an entry or a message
+ADDRESS = "10.0.0.7:8000"  #: the data of a registration
 GROUP = 100  #: keys that share a prefix
 PORTION = 1000  #: of counters, which one turn creates well within the time limit of a command
 
@@ -78,6 +79,7 @@ USUAL_LOADS = {
     "once-done": Load("once_per", (0,), durable=True),
     "counter": Load("count", durable=True),
     "counter-12": Load("count", callers=12, programs=12, durable=True),
+    "counter-value": Load("read_counter", durable=True),
     "dict-write": _of_dictionary(Load("write")),
     "dict-write-12": _of_dictionary(Load("write", callers=12, programs=12)),
     "dict-read": _of_dictionary(Load("read")),
@@ -96,6 +98,10 @@ EXTRA_LOADS = {
     "watch-100": _watched("watch_as_members", 100, length=3),
     "watch-shared-100": _watched("watch_one_copy", 100, length=3),
     "watch-programs-100": _watched("watch_as_members", 1, length=3)._replace(programs=101, is_everywhere=True),
+    "registry-100": Load("register", (100,), background="observe", length=3, weight=2),
+    "registry-programs-100": Load(
+        "register", (1,), programs=101, background="observe", is_everywhere=True, length=3, weight=2
+    ),
     "dict-prefix-100000": _among_keys(100_000),
     "large-16k": _of_dictionary(Load("write", (16 << 10, 256), length=3)),
     "large-256k": _of_dictionary(Load("write", (256 << 10, 16), length=3)),

@@ -112,8 +112,7 @@ def _with_programs(count: int, loads: Loads, servers: Mapping[str, Servers], opt
             for name in _taking_part(loads, options)
         }
         for name, system in systems.items():
-            is_java = name in PEERS and PEERS[name].service == ZOOKEEPER
-            system.turn("warm-up", WARM_UP, options.turn_s * (JAVA_WARM_UP if is_java else 1))
+            warm_up(name, system, options)
         for row, load in loads.items():
             turns = {name: partial(systems[name].turn, row) for name in _taking_part({row: load}, options)}
             for turn, setup in itertools.product(turns.values(), load.setup):
@@ -122,6 +121,12 @@ def _with_programs(count: int, loads: Loads, servers: Mapping[str, Servers], opt
                 time.sleep(SETTLE_S)
             entrants = {name: partial(turn, load, options.turn_s) for name, turn in turns.items()}
             yield from lines(row, RATE, rates_in_turns(entrants, options.rounds))
+
+
+def warm_up(name: str, system: System, options: Options) -> None:
+    """Give new servers a load that is not counted."""
+    is_java = name in PEERS and PEERS[name].service == ZOOKEEPER
+    system.turn("warm-up", WARM_UP, options.turn_s * (JAVA_WARM_UP if is_java else 1))
 
 
 def _taking_part(loads: Loads, options: Options) -> list[str]:

@@ -19,7 +19,7 @@ from urllib.parse import urlencode
 import grpc
 
 from tests.lab.feature_bench.callers import VALUE, WAIT_S, Caller
-from tests.lab.feature_bench.loads import GROUP, KEYS, VALUE_BYTES
+from tests.lab.feature_bench.loads import ADDRESS, GROUP, KEYS, VALUE_BYTES
 from tests.lab.feature_bench.receipts import Receipts
 from tests.lab.feature_bench.recipes.tooz_groups import ToozGroups
 from tests.lab.lock_bench.peers.certificate import Tls
@@ -31,7 +31,7 @@ from tests.lab.lock_bench.peers.services import RETRY_S
 Admitted = Callable[[Mapping[bytes, None]], Iterable[bytes]]  #: selects the holders from the keys of a queue
 
 READER, WRITER = b"/r", b"/w"
-TRANSACTION, RANGE = "/etcdserverpb.KV/Txn", "/etcdserverpb.KV/Range"
+TRANSACTION, RANGE, PUT = "/etcdserverpb.KV/Txn", "/etcdserverpb.KV/Range", "/etcdserverpb.KV/Put"
 VERSION, SAME_VALUE = 0, 3  #: of ``Compare.target``
 
 
@@ -131,6 +131,17 @@ class Etcd(ToozGroups):
         while caller.again():
             assert first(self._etcd.call("/v3electionpb.Election/Leader", field(1, caller.name.encode())), 2)
 
+    def register(self, caller: Caller, observers: int) -> None:
+        """A registration is a key under the lease that the program already has."""
+        with closing(Receipts(caller, observers)) as receipts:
+            receipts.listen()
+            while caller.again():
+                key = _unique(f"{caller.name}/".encode())
+                self._etcd.call(PUT, field(1, key) + field(2, ADDRESS.encode()) + field(3, self._etcd.lease))
+                receipts.wait()
+                self._etcd.release(key)
+                receipts.wait()
+
     def send(self, caller: Caller, count: int) -> None:
         """The messages are the events of one transaction, which arrive together and are not decoded."""
         prefix = f"{caller.name}/".encode()
@@ -156,6 +167,11 @@ class Etcd(ToozGroups):
     def count(self, caller: Caller) -> None:
         while caller.again():
             caller.turn.record.numbers.append(self._etcd.add(caller.name))
+
+    def read_counter(self, caller: Caller) -> None:
+        self._etcd.add(caller.name)
+        while caller.again():
+            assert first(self._etcd.get(caller.name), 2, 4) == 1
 
     def create_counters(self, caller: Caller, first: int, stop: int) -> None:
         while caller.again():
@@ -192,7 +208,7 @@ class Etcd(ToozGroups):
         ):
             caller.stay()
 
-    watch_as_members = watch_one_copy = await_changes
+    watch_as_members = watch_one_copy = observe = await_changes
 
     def commit(self, caller: Caller, count: int) -> None:
         """The two transactions that alternate are encoded beforehand."""

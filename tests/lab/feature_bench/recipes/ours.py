@@ -7,13 +7,13 @@ import os
 import random
 import threading
 from collections.abc import AsyncIterator, Callable
-from contextlib import AsyncExitStack, asynccontextmanager, closing
+from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
 from typing import Any
 
 import dlm
 import vsync
 from tests.lab.feature_bench.callers import VALUE, WAIT_S, Caller
-from tests.lab.feature_bench.loads import GROUP, KEYS, VALUE_BYTES
+from tests.lab.feature_bench.loads import ADDRESS, GROUP, KEYS, VALUE_BYTES
 from tests.lab.feature_bench.receipts import Receipts
 from tests.lab.feature_bench.recipes.tooz_groups import ToozGroups
 
@@ -126,6 +126,27 @@ class Ours:
         while await done(caller.again()):
             assert await done(election.leader())
 
+    async def register(self, caller: Caller, observers: int) -> None:
+        registry = self._locks.registry(caller.name)
+        with closing(Receipts(caller, observers)) as receipts:
+            receipts.listen()
+            while await done(caller.again()):
+                if self._is_async:
+                    async with registry.register(ADDRESS, WAIT_S):
+                        receipts.wait()
+                else:
+                    with registry.register(ADDRESS, WAIT_S):
+                        receipts.wait()
+                receipts.wait()
+
+    async def observe(self, caller: Caller, observers: int) -> None:
+        async with AsyncExitStack() as stack:
+            receipts = stack.enter_context(closing(Receipts(caller, observers)))
+            for _ in range(observers):
+                locks = self._client(self._target)
+                await self._follow(stack, locks.registry(caller.name).watch(), receipts.note_change, locks)
+            await done(caller.stay())
+
     async def send(self, caller: Caller, count: int) -> None:
         group = await done(self._groups.join(caller.name))
         while await done(caller.again()):
@@ -156,6 +177,12 @@ class Ours:
         counter = self._locks.counter(caller.name)
         while await done(caller.again()):
             caller.turn.record.numbers.append(await done(counter.add()))
+
+    async def read_counter(self, caller: Caller) -> None:
+        counter = self._locks.counter(caller.name)
+        await done(counter.add())
+        while await done(caller.again()):
+            assert await done(counter.value) == 1
 
     async def create_counters(self, caller: Caller, first: int, stop: int) -> None:
         while await done(caller.again()):
@@ -241,16 +268,24 @@ class Ours:
     async def watch_one_copy(self, caller: Caller, watches: int) -> None:
         await self.watch_as_members(caller, 1, watches)
 
-    async def _follow(self, stack: AsyncExitStack, watch: Any, on_batch: Callable[[], None]) -> None:
-        """Read the first batch, and leave the others to a thread or a task until ``stack`` closes the watch."""
+    async def _follow(
+        self, stack: AsyncExitStack, watch: Any, on_batch: Callable[[], None], client: Any = None
+    ) -> None:
+        """Read the first batch, and leave the others to a thread or a task.
+
+        ``stack`` closes the watch, or else its ``client``.
+        """
+        endings = (dlm.NotConnected,) if client else ()
 
         async def in_task() -> None:
-            async for _ in watch:
-                on_batch()
+            with suppress(*endings):
+                async for _ in watch:
+                    on_batch()
 
         def in_thread() -> None:
-            for _ in watch:
-                on_batch()
+            with suppress(*endings):
+                for _ in watch:
+                    on_batch()
 
         if self._is_async:
             await anext(watch)
@@ -259,7 +294,7 @@ class Ours:
             next(watch)
             (thread := threading.Thread(target=in_thread, daemon=True)).start()
             stack.callback(thread.join)
-        stack.callback(watch.close)
+        stack.push_async_callback(_close, client or watch)
 
     async def _new_member(self, stack: AsyncExitStack, caller: Caller, on_change: Any = None) -> Any:
         """Open the dictionary of the row on a connection of its own."""

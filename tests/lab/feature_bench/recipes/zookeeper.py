@@ -8,13 +8,15 @@ import random
 import threading
 import time
 from collections.abc import Callable, Sequence
+from contextlib import ExitStack, closing
 from typing import Any
 
 from kazoo.client import KazooClient
 from kazoo.exceptions import BadVersionError, NodeExistsError
 
 from tests.lab.feature_bench.callers import VALUE, WAIT_S, Caller
-from tests.lab.feature_bench.loads import KEYS, VALUE_BYTES
+from tests.lab.feature_bench.loads import ADDRESS, KEYS, VALUE_BYTES
+from tests.lab.feature_bench.receipts import Receipts
 from tests.lab.feature_bench.recipes.tooz_groups import ToozGroups
 from tests.lab.lock_bench.peers.services import RETRY_S
 from vsync.errors import VsyncError
@@ -24,14 +26,8 @@ class ZooKeeper(ToozGroups):
     """A program with one session."""
 
     def __init__(self, ports: Sequence[int]) -> None:
-        logging.getLogger("kazoo").setLevel(logging.CRITICAL)
-        for self._port in ports:
-            self._client = self._connect()
-            if "Mode: leader" in self._client.command(b"srvr"):
-                self._tooz_url = f"kazoo://127.0.0.1:{self._port}"
-                return
-            self._client.stop()
-        raise VsyncError("ZooKeeper has no leader")
+        self._port = leader(ports)
+        self._client, self._tooz_url = connect(self._port), f"kazoo://127.0.0.1:{self._port}"
 
     def lock(self, caller: Caller) -> None:
         while caller.again():
@@ -72,7 +68,7 @@ class ZooKeeper(ToozGroups):
 
     def connect_and_lock(self, caller: Caller) -> None:
         while caller.again():
-            client = self._connect()
+            client = connect(self._port)
             self._take(client, *caller.names())
             client.stop()
             client.close()
@@ -104,13 +100,41 @@ class ZooKeeper(ToozGroups):
         _repeat(caller, lambda: lock)
 
     def lead(self, caller: Caller) -> None:
-        self._client.Election(f"/{caller.name}", "bench").run(caller.stay)
+        """The identity is in the znode's name. kazoo's ``contenders`` needs another round trip for each one."""
+        path = self._client.create(f"/{caller.name}/bench-", ephemeral=True, sequence=True, makepath=True)
+        caller.stay()
+        self._client.delete(path)
 
     def ask_for_leader(self, caller: Caller) -> None:
-        election = self._client.Election(f"/{caller.name}")
         while caller.again():
-            self._client.sync_async(f"/{caller.name}")
-            assert election.contenders()
+            self._client.sync_async(path := f"/{caller.name}")
+            assert min(self._client.get_children(path), key=lambda child: child.rpartition("-")[2])
+
+    def register(self, caller: Caller, observers: int) -> None:
+        """The address is in the znode's name, so observers need not read its data."""
+        with closing(Receipts(caller, observers)) as receipts:
+            receipts.listen()
+            while caller.again():
+                path = self._client.create(f"/{caller.name}/{ADDRESS}", ephemeral=True)
+                receipts.wait()
+                self._client.delete(path)
+                receipts.wait()
+
+    def observe(self, caller: Caller, observers: int) -> None:
+        """Each observer has a session, because a session gets only one notification for all its watches."""
+
+        def on_children(children: list[str], event: object) -> None:
+            if event and not caller.turn.over.done():
+                receipts.note_change()
+
+        self._client.ensure_path(path := f"/{caller.name}")
+        with ExitStack() as stack:
+            receipts = stack.enter_context(closing(Receipts(caller, observers)))
+            for _ in range(observers):
+                client = stack.enter_context(closing(connect(self._port)))
+                stack.callback(client.stop)
+                client.ChildrenWatch(path, on_children, send_event=True)
+            caller.stay()
 
     def once_per(self, caller: Caller, periods_per_call: int) -> None:
         path = self._client.create(f"/{caller.name}")
@@ -126,6 +150,12 @@ class ZooKeeper(ToozGroups):
         self._client.ensure_path(path := f"/{caller.name}")
         while caller.again():
             caller.turn.record.numbers.append(self._client.set(path, b"").version)
+
+    def read_counter(self, caller: Caller) -> None:
+        self._client.set(path := self._client.create(f"/{caller.name}"), b"")
+        while caller.again():
+            self._client.sync_async(path)
+            assert self._client.exists(path).version == 1
 
     def create_counters(self, caller: Caller, first: int, stop: int) -> None:
         while caller.again():
@@ -175,11 +205,6 @@ class ZooKeeper(ToozGroups):
         value: bytes = self._client.get(path)[0]
         return value
 
-    def _connect(self) -> KazooClient:
-        client = KazooClient(f"127.0.0.1:{self._port}")
-        client.start(WAIT_S)
-        return client
-
     def _take(self, client: KazooClient, name: str) -> str:
         """Lock a name that is rarely contended, and return the path whose deletion releases it."""
         while not _create(client, path := f"/{name}"):
@@ -194,6 +219,25 @@ class ZooKeeper(ToozGroups):
     def _wait_for(self, path: str) -> None:
         created = threading.Event()
         assert self._client.exists(path, lambda _: created.set()) or created.wait(WAIT_S)
+
+
+def connect(port: int) -> KazooClient:
+    """Return a client with a new session."""
+    logging.getLogger("kazoo").setLevel(logging.CRITICAL)
+    client = KazooClient(f"127.0.0.1:{port}")
+    client.start(WAIT_S)
+    return client
+
+
+def leader(ports: Sequence[int]) -> int:
+    """Return the port of the leader. Raises ``VsyncError``."""
+    for port in ports:
+        with closing(connect(port)) as client:
+            leads = "Mode: leader" in client.command(b"srvr")
+            client.stop()
+        if leads:
+            return port
+    raise VsyncError("ZooKeeper has no leader")
 
 
 def _create(client: KazooClient, path: str) -> bool:
