@@ -12,6 +12,8 @@ from tests.lab.lock_bench.compare.checkout import OWN_TREE
 from tests.lab.lock_bench.compare.command import main as compare
 from tests.lab.lock_bench.fleet import scenarios
 from tests.lab.lock_bench.fleet.command import main as fleet
+from tests.lab.lock_bench.many_workers import steps
+from tests.lab.lock_bench.many_workers.__main__ import main as many_workers
 from tests.lab.lock_bench.overload import phases
 from tests.lab.lock_bench.overload.__main__ import main as overload
 from tests.lab.lock_bench.simulated import sickness_matrix
@@ -55,6 +57,18 @@ def test_feature_bench(run, shrink):
     wanted += ["watch-10", "counters-1000"]
     rows = run(feature_bench, f"--only {' --only '.join(wanted)} -s threads -n 1 --turn 0.02 --json")
     assert [row["row"] for row in rows if row["value"] > 0 and row["frames_per_op"] > 0] == wanted
+
+
+def test_feature_bench_of_workers(run):
+    wanted = ["counter-value", "registry-100", "deploy"]
+    rows = run(feature_bench, f"--only {' --only '.join(wanted)} -s asyncio -n 1 --turn 0.02 --json")
+    assert [row["row"] for row in rows if row["value"] > 0] == wanted
+
+
+def test_many_workers(run, shrink):
+    shrink(steps, IDLE_S=0.2, QUIET_S=0.1, CHANGES=1)
+    costs = run(many_workers, "--workers 4 --shards 20 --processes 1 --json")
+    assert [cost["lost"] for cost in costs if cost["step"] == steps.RESTART] == [0, 0, 0]
 
 
 def test_lock_bench(run):
