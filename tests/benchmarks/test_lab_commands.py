@@ -66,7 +66,7 @@ def test_feature_bench_of_workers(run):
 
 
 def test_many_workers(run, shrink):
-    shrink(steps, IDLE_S=0.2, QUIET_S=0.1, CHANGES=1)
+    shrink(steps, IDLE_KEEPS=0.02, QUIET_S=0.1, CHANGES=1)
     costs = run(many_workers, "--workers 4 --shards 20 --processes 1 --json")
     assert [cost["lost"] for cost in costs if cost["step"] == steps.RESTART] == [0, 0, 0]
 

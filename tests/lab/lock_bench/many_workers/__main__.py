@@ -13,6 +13,7 @@ from tests.lab.lock_bench.many_workers.steps import IDLE, JOIN, LEAVE, RESTART, 
 from tests.lab.ring_bench.program import run_program, tell
 from tests.lab.ring_bench.worker_processes import Workers
 from vsync.helpers.text_table import show_all
+from vsync.types.timing import Timing
 
 COLUMNS = [field.upper().replace("_", " ") for field in Cost._fields]
 SLACK = 2  #: by which the pushes and rows for each worker may grow; quadratic work gives 4 with the default sizes
@@ -26,16 +27,20 @@ SLACK = 2  #: by which the pushes and rows for each worker may grow; quadratic w
 @click.option("--shards", type=click.IntRange(1, 1024), default=1024, help="The number of shards.")
 @click.option("--processes", type=click.IntRange(1, 100), default=4, help="Over which the workers are spread.")
 @click.option("--routing/--no-routing", default=True, help="Each worker also watches the owners of all shards.")
+@click.option(
+    "--keep", "keep_s", type=click.IntRange(10, 60), default=Timing().keep // 10**6,
+    help="The keep time in seconds, which is half of max_pause. A busy machine needs a longer one.",
+)  # fmt: skip
 @click.option("--json", "as_json", is_flag=True, help="Print JSON instead of a table.")
-def trial(sizes: Sequence[int], shards: int, processes: int, routing: bool, as_json: bool) -> int:
+def trial(sizes: Sequence[int], shards: int, processes: int, routing: bool, keep_s: int, as_json: bool) -> int:
     """Measure what many workers cost. The exit code is 1 if a promise of the shards is broken."""
     costs: list[Cost] = []
     try:
         for size in sorted(sizes):
-            with CheckoutCluster(OWN_TREE) as cluster:
+            with CheckoutCluster(OWN_TREE, timing={"keep_ms": keep_s * 1000}) as cluster:
                 job = as_host, ([node.url for node in cluster.nodes], shards, routing)
                 with Workers([job] * processes) as hosts:
-                    for cost in Trial(cluster, hosts, size, shards).run(has_restarts=size == max(sizes)):
+                    for cost in Trial(cluster, hosts, size, shards).run(keep_s, size == max(sizes)):
                         costs.append(cost)
                         tell(f"{size} workers, {cost.step}: {cost.seconds:.1f} s")
     finally:  # an error does not discard the finished steps

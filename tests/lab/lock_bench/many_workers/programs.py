@@ -16,6 +16,7 @@ from dlm.recipes.observing import Mirror
 from tests.lab.ring_bench.worker_processes import Handler
 
 NAME = "trial"
+SHOWN_WARNINGS = 3
 
 
 class Report(NamedTuple):
@@ -93,7 +94,7 @@ class Host:
 
 @contextmanager
 def as_host(urls: Sequence[str], count: int, is_routing: bool) -> Iterator[Handler]:
-    """A body for ``Workers``. It prints the first warning of the library."""
+    """A body for ``Workers``. It prints the first few warnings of the library."""
     host, loop, on_push = Host(urls, count, is_routing), asyncio.new_event_loop(), Mirror._on_push
 
     def count_push(mirror: Mirror, data: Mapping[str, Any]) -> None:
@@ -103,12 +104,13 @@ def as_host(urls: Sequence[str], count: int, is_routing: bool) -> Iterator[Handl
 
     def count_warning(record: logging.LogRecord) -> bool:
         host.counts["warnings"] += 1
-        return host.counts["warnings"] == 1
+        return host.counts["warnings"] <= SHOWN_WARNINGS
 
     def handle(command: str, *arguments: Any) -> Any:
         return asyncio.run_coroutine_threadsafe(getattr(host, command)(*arguments), loop).result()
 
-    logging.getLogger("dlm").addFilter(count_warning)
+    (handler := logging.StreamHandler()).addFilter(count_warning)
+    logging.getLogger("dlm").addHandler(handler)
     threading.Thread(target=loop.run_forever, daemon=True).start()
     with patch.object(Mirror, "_on_push", count_push):
         yield handle

@@ -12,12 +12,13 @@ import dlm
 from tests.lab.lock_bench.compare.checkout import CheckoutCluster
 from tests.lab.lock_bench.many_workers.programs import NAME, Report, hash_of
 from tests.lab.lock_bench.pairs import sent_by
+from tests.lab.ring_bench.program import tell
 from tests.lab.ring_bench.worker_processes import Workers
 
 START, IDLE, JOIN, LEAVE, RESTART = "cold start", "idle", "join", "leave", "restart"
 POLL_S = 0.1
 QUIET_S = 0.5  #: without a push, after which a step is over
-IDLE_S = 5.0  #: includes a renewal of every hold limit
+IDLE_KEEPS = 0.5  #: the idle time in keep times. It includes two renewals of every hold limit
 BALANCE_S = 180.0
 CHANGES = 3  #: joins and leaves, of which the median counts
 
@@ -46,10 +47,10 @@ class Trial:
         self._idle_rates = 0.0, 0.0  # of the daemons and the clients
         self._exited_s = 0.0  # the CPU time of daemons that have been restarted
 
-    def run(self, has_restarts: bool) -> Iterator[Cost]:
+    def run(self, keep_s: float, has_restarts: bool) -> Iterator[Cost]:
         """Yield the cost of each step."""
         yield self._measure(START, self._start_all)
-        yield (idle := self._measure(IDLE, partial(time.sleep, IDLE_S)))
+        yield (idle := self._measure(IDLE, partial(time.sleep, IDLE_KEEPS * keep_s)))
         self._idle_rates = tuple(ms / 1000 / (idle.seconds + QUIET_S) for ms in (idle.daemons_ms, idle.clients_ms))
         changes = []
         for number in range(self._workers, self._workers + CHANGES):
@@ -68,10 +69,20 @@ class Trial:
 
     def _restart(self, name: str) -> None:
         self._exited_s += self._cluster.cpu_us() / 1e6
+        began = time.monotonic()
         self._cluster.leave(name)
+        stopped = time.monotonic()
         self._cluster.restart(name)
         self._exited_s -= self._cluster.cpu_us() / 1e6
         self._cluster.wait_view(self._cluster.names)
+        tell(
+            f"daemon {name} stopped in {stopped - began:.1f} s, and was away for {time.monotonic() - stopped:.1f} s"
+        )
+        self._cluster.wait(self._has_resumed, "locks are still parked")
+
+    def _has_resumed(self) -> bool:
+        time.sleep(QUIET_S)
+        return not any(holder.parked for _, holder in self._holders())
 
     def _measure(self, step: str, action: Callable[[], object], extra: int = 0) -> Cost:
         fences, messages, counts = self._fences(), self._messages(), self._counts()
@@ -115,7 +126,8 @@ class Trial:
 
     def _fences(self) -> set[tuple[bytes, int]]:
         """Return the locks of all registrations and shards. One that was lost and taken again has a new token."""
+        return {(name, holder.fence) for name, holder in self._holders()}
+
+    def _holders(self) -> list[tuple[bytes, dlm.Holder]]:
         with dlm.Client(self._cluster.nodes[0].url) as locks:
-            return {
-                (info.name, holder.fence) for info in locks.ls(f"{NAME}/", fresh=True) for holder in info.holders
-            }
+            return [(info.name, holder) for info in locks.ls(f"{NAME}/", fresh=True) for holder in info.holders]
