@@ -12,7 +12,7 @@ from typing import Any
 from dlm.client.session.connection import Connection
 from dlm.client.session.core import renewals
 from dlm.client.session.core.lock_record import Record
-from dlm.client.session.core.states import SUSPENDED
+from dlm.client.session.core.states import MAX_HOLD, SUSPENDED
 from dlm.client.session.flows import Claims
 from dlm.client.session.handle import LockHandle
 from dlm.client.session.lock_client import LockClient
@@ -20,6 +20,7 @@ from dlm.client.session.refusals import Title
 from dlm.client.session.requests import LockRequest
 from dlm.client.session.session import Session
 from dlm.client.session.time_options import Keep, checked_keep, checked_max_hold
+from dlm.errors import LockLost
 from dlm.recipes.observing import require_labels
 from dlm.types.locks import Mode
 from vsync.flows.deadline import Deadline, Timeout
@@ -52,6 +53,17 @@ class Labelled:
 
         The library takes it again after a loss, so it does not count as a lock on which the program relies.
         """
+        while True:
+            try:
+                return await self._take_once(claims, session, name, label, title, deadline, permits)
+            except LockLost as lost:  # the program was paused between the grant and its reply
+                if lost.reason != MAX_HOLD or deadline.over:
+                    raise
+
+    async def _take_once(
+        self, claims: Claims, session: Session, name: bytes, label: str, title: Title, deadline: Deadline,
+        permits: int,
+    ) -> LockHandle:  # fmt: skip
         claims._abandon()
         require_labels(session)
         limit = self._max_pause or await _default_pause(session)

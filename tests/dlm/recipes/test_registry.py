@@ -156,6 +156,24 @@ def test_a_blocked_event_loop_loses_it_and_then_gets_it_back(nodes):
     assert members == {registered: None}
 
 
+def test_a_pause_during_the_first_request_only_delays_it(nodes):
+    elsewhere = nodes.connect("b").registry("w")
+
+    async def program():
+        locks = nodes.async_client("a")
+        await (await locks.acquire("connected")).release()
+        registration = locks.registry("w", max_pause=3).register()
+        entering = asyncio.create_task(registration.__aenter__())
+        await asyncio.sleep(0)
+        until(elsewhere.members)
+        nodes.advance(4)  # blocks the loop
+        me = await entering
+        assert elsewhere.members() == {me.id: None}
+        await registration.__aexit__(None, None, None)
+
+    asyncio.run(program())
+
+
 def test_an_idle_registry_sends_nothing_and_outlasts_any_time(nodes):
     locks = nodes.connect("a")
     with locks.registry("w").register() as me:
