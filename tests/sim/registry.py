@@ -23,6 +23,8 @@ from tests.lab.locks.semaphores import seeds as semaphores
 from tests.lab.locks.swarm import mutants as swarm_mutants
 from tests.lab.locks.swarm import plan as swarm
 from tests.lab.locks.swarm.run import run_plan
+from tests.lab.locks.workers import mutants as worker_mutants
+from tests.lab.locks.workers import seeds as workers
 from tests.lab.locks.workload import lock_plugins
 from tests.lab.mutant import Mutant
 from tests.lab.outcome import Outcome
@@ -136,6 +138,8 @@ _ALL = (
         states.draw, states.run_seed, gate=8, fresh=60, mutants=state_mutants.MUTANTS, is_strict=True),
     Simulator("dictionary", "commits, guarded blocks and watches, beside lost locks and power cuts",
         dictionary.draw, dictionary.run_seed, gate=8, fresh=60, mutants=dictionary_mutants.MUTANTS, is_strict=True),
+    Simulator("workers", "registries, shards, and reads and watches that take no lock",
+        workers.draw, workers.run_seed, gate=8, fresh=60, mutants=worker_mutants.MUTANTS, is_strict=True),
     Simulator("autopilot", "hosts that found, join and leave a cluster with vsync up",
         autopilot.draw, _run_autopilot, gate=2, fresh=16, mutants=autopilot_mutants.MUTANTS, is_strict=True),
     Simulator("callers", "generated programs whose threads, tasks and greenlets share locks",

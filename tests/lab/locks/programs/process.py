@@ -64,6 +64,7 @@ class Process:
         self.current: Task | None = None
         self._chores: list[Any] = []
         self.later: Callable[[Any], object] = self._later
+        self.wakes_for: tuple[type, ...] = (Window,)  #: a chore that is a method of these lets the process run
         self._rng = rng
         self._ran = ran
         self._numbers = itertools.count(1)
@@ -85,11 +86,12 @@ class Process:
 
     def end(self) -> None:
         """End all tasks. The caller has cut the channel, so that their clean-up reaches nobody."""
-        self.alive = False
+        self.alive, running = False, self.current
         for task in self.tasks:
-            if task is not self.current:
+            if task is not running:
+                self.current = task
                 task.context.run(task.flow.close)
-        self.tasks = []
+        self.tasks, self.current = [], running
 
     # -- for the program
 
@@ -202,6 +204,8 @@ class Process:
 
     async def _sleep(self, limit: int | None, signals: tuple[Signal, ...]) -> None:
         task, asleep = self.owner(), True
+        if not self.alive:  # a clean-up that waits
+            raise GeneratorExit
 
         def wake() -> None:
             if asleep:
@@ -224,7 +228,7 @@ class Process:
     def _later(self, chore: Any) -> None:
         """The garbage collector may add a chore at any moment, so only one that it never adds wakes the process."""
         self._chores.append(chore)
-        if isinstance(getattr(chore, "__self__", None), Window):
+        if isinstance(getattr(chore, "__self__", None), self.wakes_for):
             self._run_soon()
 
     def _wake(self, task: Task) -> None:
