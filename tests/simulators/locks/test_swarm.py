@@ -25,6 +25,8 @@ from tests.lab.ring.simulator.cluster import SimCluster
 from vsync.flows.janitor import do
 from vsync.testing.evs_views import Violation
 
+PUBLISHING = ("lock.identity", "lock.label", "resume.label", "read.fact", "watch.permits")
+
 
 @pytest.mark.long
 def test_locks_are_granted_in_these_runs() -> None:
@@ -42,12 +44,12 @@ def test_a_report_that_is_missing_or_doubled_breaks_a_rule(monkeypatch: pytest.M
 def never_sent(sent: Counter[str]) -> list[str]:
     options = [f"{verb}.{word}" for verb in ("space_create", "space_set") for word in PLAIN.row()]
     flags = [flag for flag in FLAGS if not any(sent[f"{verb}.{flag}"] for verb in ("lock", "convert", "unlock"))]
-    return [each for each in (*VERBS, *options) if not sent[each]] + flags
+    return [each for each in (*VERBS, *options, *PUBLISHING) if not sent[each]] + flags
 
 
 def plan_for(missing: set[str], seed: int) -> Plan:
     """Return the plan of a seed, with the acts that reach the rarest of the missing verbs and flags."""
-    plan = draw_plan(seed, kept=missing <= {"keep", "unkeep", "resume", "pin"})
+    plan = draw_plan(seed, kept=missing <= {"keep", "unkeep", "resume", "pin", *PUBLISHING})
     if plan.acts and "fence_ack" in missing:  # it succeeds only while a failed node waits for STONITH
         locks = replace(plan.locks, space=plan.locks.space._replace(fencing=True))
         created = plan.created._replace(fencing=True)

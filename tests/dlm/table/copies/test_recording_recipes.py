@@ -18,7 +18,7 @@ def arrive(client, h):
     return client.send("lock", h=h, name=b"b/barrier", mode=NL, parties=2)
 
 
-@fails_with(reverted(recording._view_from, "if any(more[1:]):", "if True:"))
+@fails_with(reverted(recording._view_from, "if any(more[1:2]):", "if True:"))
 def test_waiters_in_the_first_table_are_granted_and_later_ones_are_dismissed(monkeypatch):
     """Release 0.7.0 has recorded such views, with a member that stores no facts."""
     stage = stable_stage()

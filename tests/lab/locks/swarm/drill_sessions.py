@@ -27,6 +27,19 @@ class Session:
     asked: list[str] = field(default_factory=list)  #: The verbs. Request numbers begin at 1.
     replies: dict[int, tuple[str, Any]] = field(default_factory=dict)  #: ``OK`` or the code, and the data
     lost: set[int] = field(default_factory=set)  #: handles
+    watches: dict[int, dict[int, str]] = field(default_factory=dict)  #: by number: the label of each token
+
+    def take_page(self, page: dict[str, Any]) -> None:
+        """Apply a push of a watch."""
+        before = {} if "whole" in page else self.watches.get(page["w"], {})
+        rows = {fence: label for fence, label in before.items() if fence not in page.get("removed", ())}
+        self.watches[page["w"]] = rows | {row["fence"]: row["label"] for row in page.get("added", ())}
+        if "ended" in page:
+            del self.watches[page["w"]]
+
+    def labels(self, number: int) -> list[str]:
+        """Return what a watch shows."""
+        return sorted(self.watches[number].values())
 
     def ask(self, verb: str, **args: Any) -> int:
         """Send a request, and return its number."""

@@ -6,7 +6,7 @@ DRILL   A user who loses access to a lockspace is told before a rival gets its l
         A change of options neither drops a kept lock nor breaks one with a ticket. A forced release tells the
         holder of a kept lock before it succeeds, and frees all names. A malformed request is refused, and has no
         effect. ``why`` names the holder of a permit, and nothing in a closed lockspace. The status warns of too
-        many locks for a restart.
+        many locks for a restart. Reads and watches show the identities and the labels of the holders.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from typing import Any
 from dlm.node.service import DlmService
 from dlm.protocol import fact_rows
 from dlm.protocol.fact_rows import PinRow, SpaceRow
-from dlm.protocol.modes import EX
+from dlm.protocol.modes import CR, EX
 from dlm.table.lockspace_options import Options
 from tests.lab.locks.swarm.budgets import shrunk
 from tests.lab.locks.swarm.drill_sessions import OK, Condition, NoRoom, Session, Steps
@@ -31,7 +31,7 @@ from tests.lab.ring.simulator.plugin import Plugin
 from vsync.service import Credentials
 from vsync.testing.evs_views import Violation
 
-DRILLS = ("replace_permissions", "force_release", "send_malformed", "ask_why", "read_warnings")
+DRILLS = ("replace_permissions", "force_release", "send_malformed", "ask_why", "read_warnings", "observe")
 FIRST_SESSION = 450_000
 SPACE = "drill"
 _SHARE, _SHARE_WITH_KEEP_TIME = 0.08, 0.3  #: of the seeds in which a drill is possible
@@ -81,7 +81,9 @@ class Drills(Plugin):
             client.replies[rid] = OK if ok else data["code"], data
 
     def push(self, node: SimNode, session: int, service: str, kind: str, data: Any) -> None:
-        """Note a loss. Some holders confirm it, and the node waits for the leases of the others."""
+        """Note news and losses. Some holders confirm a loss, and the node waits for the leases of the others."""
+        if session in self._sessions and kind == "watched":
+            self._sessions[session].take_page(data)
         if (client := self._sessions.get(session)) is not None and kind == "lost":
             client.lost.add(data["h"])
             if self._rng.random() < 0.7:
@@ -261,6 +263,40 @@ class Drills(Plugin):
         for client in (stranger, waiter):
             is_shown = self._lockers[client.node.id].shows_group(client.number, f"dlm:{SPACE}:election:a:b")
             _require(is_shown == (client is waiter), "a recipe's group must be shown to the lockspace's users only")
+
+    def _observe(self) -> Steps:
+        worker = yield from self._user(_MEMBER)
+        observer = yield from self._user(_MEMBER, self._elsewhere(worker))
+        yield from self._read_leaders(worker, observer)
+        yield from observer.call("watch", space=SPACE, w=1, name=b"s/shards", permits=True)
+        yield from observer.call("watch", "exists", space=SPACE, w=1, name=b"s/shards")
+        yield from worker.call("lock", space=SPACE, h=3, name=b"s/shards", mode=CR, label="worker")
+        yield from _lock(worker, 4, b"s/shards/permits", permits=1, label="shard")
+        if self._keep_time():
+            yield from worker.call("keep", h=3, secret=(secret := self._rng.randbytes(16)))
+            moved = yield from self._user(_MEMBER, self._elsewhere(worker))
+            yield from moved.call(
+                "resume", space=SPACE, h=1, name=b"s/shards", secret=secret, move=1, label="worker"
+            )
+        yield from observer.call("watch", space=SPACE, w=2, name=b"s/shards", permits=True)
+        _require(observer.labels(2) == ["shard", "worker"], f"a new watch shows {observer.labels(2)}")
+        yield from observer.call("unwatch", w=2)
+        yield from worker.call("unlock", h=4)
+        yield lambda: observer.labels(1) == ["worker"]
+        yield from observer.call("space_close", space=SPACE)
+        yield lambda: 1 not in observer.watches
+        _require(observer.labels(2) == ["shard", "worker"], "a watch has got news after its end")
+
+    def _read_leaders(self, worker: Session, observer: Session) -> Steps:
+        yield from _lock(worker, 1, b"e/leader", identity="first", valblk=True)
+        yield from _lock(worker, 2, b"plain/leader")
+        for name, expected in ((b"e/leader", "first"), (b"plain/leader", None)):
+            leader = (yield from observer.call("read", space=SPACE, name=name))["leader"]
+            _require((leader and leader["label"]) == expected, f"a read of {name!r} shows {leader}")
+        yield from worker.call("unlock", h=1)
+        yield from worker.call("unlock", h=2)
+        leader = (yield from observer.call("read", space=SPACE, name=b"e/leader"))["leader"]
+        _require(leader is None, f"a read shows {leader} after its release")
 
     def _read_warnings(self) -> Steps:
         here = self._root.node

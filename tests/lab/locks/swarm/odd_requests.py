@@ -20,6 +20,7 @@ _WORDS = (
     "node", "pid", "session", "fence", "position", "limit", "prefix", "after", "contains", "fresh", "local", "on",
     "force", "exclusive", "permissions", "value_limit", "answer", "lock_delay_ms", "fencing", "recovery", "parent",
     "range", "secret", "move", "keep_us", "one_of", "in_order", *FLAGS, "max_hold_us", "amount", "start",
+    "w", "fact", "permits", "identity", "label",
 )  # fmt: skip
 _ON_LOCKS = ("lock", "lock", "lock", "lock_all", "convert", "convert", "unlock", "unlock_all", "cancel")
 _MORE: dict[str, dict[str, Any]] = {
@@ -29,6 +30,8 @@ _MORE: dict[str, dict[str, Any]] = {
     "drain": {"on": None},
     "count": {"name": b"odd/counter", "amount": 1},
     "purge": {"pid": 101},
+    "watch": {"w": 1},
+    "unwatch": {"w": 1},
     "keep": {"secret": bytes(16)},
     "resume": {"secret": bytes(16), "move": 1},
 }
@@ -36,6 +39,7 @@ _MORE: dict[str, dict[str, Any]] = {
 _BAD = "invalid"
 _PERMIT = {"name": b"q/permits", "mode": EX, "permits": 2}
 _PARTY = {"name": b"q/barrier", "mode": NL, "parties": 2}
+_TERM = {"name": b"q/leader", "mode": EX, "identity": "x"}
 _RESUME = {"name": b"held", "secret": bytes(16), "move": 1}
 #: Requests with exactly one fault, and the code of each refusal. Handle 1 is an ordinary lock, and 2 is unused.
 MALFORMED: tuple[tuple[str, dict[str, Any], str], ...] = (
@@ -45,6 +49,10 @@ MALFORMED: tuple[tuple[str, dict[str, Any], str], ...] = (
     ("lock", _PARTY | {"mode": EX}, _BAD),
     ("lock", _PARTY | {"name": b"q"}, _BAD),
     ("lock", _PARTY | {"value": b"x"}, _BAD),
+    ("lock", _TERM | {"name": b"q"}, _BAD),
+    ("lock", _TERM | {"label": "x"}, _BAD),
+    ("lock", _TERM | {"identity": "x" * 64}, _BAD),
+    ("lock", {"name": b"q", "mode": EX, "label": ""}, _BAD),
     ("count", {"name": b"q/counter", "amount": 1 << 63}, _BAD),
     ("count", {"name": b"q", "amount": 1}, _BAD),
     ("pin", {"h": 1, "on": 1}, _BAD),
@@ -79,7 +87,9 @@ def draw_request(rng: Random, space: str, name: bytes, wrong: float) -> tuple[st
     elif verb in _ON_LOCKS:
         args |= {"name": name, "mode": mode} | rng.choice([{}, {}, {"keep": True}])
         args |= dict.fromkeys(rng.sample(sorted(FLAGS), rng.choice([0, 0, 1, 1, 2])), True)
-        args |= rng.choice([{}, {}, {"persistent": True}, {"orphan": True}]) if verb == "lock" else {}
+        args |= (
+            rng.choice([{}, {}, {"persistent": True}, {"orphan": True}, {"label": "x"}]) if verb == "lock" else {}
+        )
         if verb == "cancel" and h % 2:
             verb, args = "unlock", {"h": h, "cancel": True}  # its other spelling
     else:

@@ -58,8 +58,8 @@ class Plan(FaultPlan):
     def __str__(self) -> str:
         tiny = {name.rpartition(".")[2]: value for name, value in self.budgets.items() if name in _TINY}
         return (
-            f"{super().__str__()}\n{self.answer}, {self.shards} shards, {self.roles}, remote {self.remote}, keep={self.keep}, "
-            f"max_pause={self.max_pause}, bad serves {self.bad_serves}, mishaps {self.mishaps}, {tiny}"
+            f"{super().__str__()}\n{self.answer}, {self.shards} shards, {self.roles}, remote {self.remote}\n"
+            f"keep={self.keep}, max_pause={self.max_pause}, bad serves {self.bad_serves}, {self.mishaps}, {tiny}"
         )
 
 

@@ -304,7 +304,7 @@ class Episodes(Faults):
 
     def abandon(self) -> None:
         """A host is switched off with its programs. Nobody requests their locks, and yet they must vanish."""
-        world, (doomed, *rest) = self.world, self.hosts
+        world, doomed = self.world, self.hosts[0]
         for each in world.active(Candidate):
             world.stop(each)
         self._ensure(Registrant, doomed)
