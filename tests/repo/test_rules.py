@@ -15,7 +15,7 @@ PAGE = ROOT / "docs/design/rules.md"
 #: Calls that report a broken rule, by the name of what is called. The id is their first argument.
 REPORTS = {"Violation", "Problem", "_add", "add"}
 ID = re.compile(r"[A-Z]+(-[A-Z]+[0-9]+)?|[a-z]+")
-HANDED_ON = re.compile(r"(EVS|QUO|CHAIN)-[A-Z][0-9]+|(CPG|DICT|STATE|AUTO|FACT|BARRIER)-[A-Z]+[0-9]*")
+HANDED_ON = re.compile(r"(EVS|QUO|CHAIN)-[A-Z][0-9]+|(CPG|DICT|STATE|AUTO|FACT|BARRIER|WORK)-[A-Z]+[0-9]*")
 #: The checkers of the stores and of barriers compose these ids, and list them in their docstrings.
 COMPOSED = re.compile(r"\b(?:FACT|STATE|BARRIER)-[A-Z]+")
 

@@ -23,6 +23,7 @@ from tests.lab.locks.facts import seeds as facts
 from tests.lab.locks.semaphores import seeds as semaphores
 from tests.lab.locks.swarm.plan import draw_outages, draw_plan, draw_short_memory
 from tests.lab.locks.swarm.run import run_plan
+from tests.lab.locks.workers import seeds as workers
 from tests.lab.ring.tools.spread import add_seed_options, spread
 
 PACKAGES = ("table", "node")
@@ -109,7 +110,7 @@ def _reached_by(seed: int) -> set[Place]:
     if seed % 10 == 0:
         run_plan(draw_outages(seed))
         run_plan(draw_short_memory(seed))
-        for simulator in facts, semaphores, barriers:
+        for simulator in facts, semaphores, barriers, workers:
             simulator.run_seed(seed)
     return {(file, line) for file, lines in reached.items() for line in lines}
 
