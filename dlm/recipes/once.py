@@ -353,7 +353,7 @@ async def _offer(
     checked_keep(keep), checked_max_hold(max_hold)  # also if no lock will be needed
     held: H | None = None
     try:
-        if not await attempt.finds_done(client, key, deadline):
+        if not await client._timed(claims.kind, key, attempt.finds_done(client, key, deadline)):
             request = client._request_lock(
                 claims, key, Mode.EX, deadline, cache=False, keep=keep, max_hold=max_hold
             )

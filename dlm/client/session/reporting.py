@@ -126,7 +126,10 @@ class Observer:
     # -- single locks
 
     def timed(self, kind: str, space: str, name: bytes, request: Flow[R]) -> Flow[R]:
-        """Return a flow that reports the outcome of ``request``, whose result is a handle."""
+        """Return a flow that reports the outcome of ``request``, whose result is a handle.
+
+        The result of a look at a job's record is whether it is done. If it is not, a request for the lock follows.
+        """
         return self._timed(LockReport(kind, space, name), request) if self._observers and kind else request
 
     async def _timed(self, report: LockReport, request: Flow[Any]) -> Any:
@@ -140,7 +143,11 @@ class Observer:
             self.journal.add(partial(self._deliver, report))
             raise
         report.wait_s = (clock_us() - began) / 1e6
-        self._granted(report, held._records)
+        if held is True:
+            report.outcome, report.hold_s = "released", 0.0
+            self.journal.add(partial(self._deliver, report))
+        elif held is not False:
+            self._granted(report, held._records)
         return held
 
     def reused(self, record: Record) -> None:

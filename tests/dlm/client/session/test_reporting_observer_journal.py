@@ -56,6 +56,15 @@ def test_a_job_is_one_report_and_its_probe_is_none(dlm_cluster):
     assert outcomes(reports) == [("job", "j", "busy"), ("job", "k", "released")]
 
 
+def test_a_job_that_is_found_done_without_its_lock_is_reported(dlm_cluster):
+    locks, reports = dlm_cluster.connect(), []
+    assert locks.once_per("j", 86_400, lambda _: None)
+    locks.on_report(reports.append)
+    assert not locks.once_per("j", 86_400, lambda _: None)
+    locks.close()  # waits for the reports
+    assert outcomes(reports) == [("job", "j", "released")]
+
+
 def test_tasks_report_cancellations_errors_and_cached_locks(dlm_cluster):
     reports = []
 
