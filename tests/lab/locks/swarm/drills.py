@@ -210,6 +210,7 @@ class Drills(Plugin):
     def _keep_through_changes(self, holder: Session) -> Steps:
         """Leave the holder with a ticket for handle 1, and a keep time for handle 2."""
         strict = _OPEN._replace(options=Options(stable=True, recovery=True))
+        yield self._after(self._plan.ring.timing.lease + TOKEN)  # an earlier drill may have barred tickets
         yield from _lock(holder, 1, b"ticket")
         yield from holder.call("keep", h=1, secret=self._rng.randbytes(16), ticket_only=True)
         yield from self._root.call("space_set", space=SPACE, recovery=True)

@@ -13,7 +13,7 @@ from tests.lab.ring.simulator.options import LinkOptions, Options
 #: Methods of ``Episodes``. A seed plays a few, and those that are here twice more often.
 EPISODES = (
     "power_cut", "crash", "stop", "partition", "reform", "downgrade", "roll", "rescale", "rescale", "disturb",
-    "disturb", "freeze", "disagree", "rest", "lag", "evict", "strand", "abandon", "mix",
+    "disturb", "freeze", "disagree", "rest", "lag", "evict", "strand", "abandon", "mix", "cut_update",
 )  # fmt: skip
 #: What happens to programs, with the share of the seeds in which it also happens beside other faults.
 MISHAPS = {"pause": 0.3, "cut": 0.3, "hang_up": 0.3, "kill": 0.3, "break_lock": 0.3}

@@ -285,6 +285,20 @@ class Episodes(Faults):
             world.call("leader", rest[0])
             world.call("members", rest[0])
 
+    def cut_update(self) -> None:
+        """A daemon ends after it has granted the new lock of a registration, and before the program has read that."""
+        world, (doomed, *rest) = self.world, self.hosts
+        registrant = self._ensure(Registrant, doomed)
+        self._ensure(MembersWatcher, rest[0])
+        self._calm_down()
+        world.is_scarred = True
+        registrant.nudge()
+        world.wait(0.0005)
+        registrant.program.stop(world.timing.lease // 10)
+        world.wait(0.05)
+        self.rng.choice([self.kill, self.leave])([doomed])
+        world.wait(self.rng.choice([0.1, 1.3]))
+
     def mix(self) -> None:
         """Beside a node of the last release, a leader's name may be private, and nobody can register."""
         world, (former, *rest) = self.world, self.hosts
