@@ -77,7 +77,7 @@ class Entries:
 
     def __init__(self) -> None:
         self._decoded: dict[int, Entry | None] = {}
-        self._newest: dict[str, int] = {}
+        self._newest: dict[str, Entry] = {}
 
     def of(self, picture: Picture) -> list[Entry]:
         """Return the registrations, oldest first."""
@@ -87,12 +87,12 @@ class Entries:
             for fence, row in picture.holders.items()
             if "permit" not in row
         }
-        entries = [*filter(None, self._decoded.values())]
-        # A lost lock can outlast its successor in the table. It must not bring back its older data.
+        # A lock can outlast its successor. It still counts, but must not bring back its older data.
         before, self._newest = self._newest, {}
-        for each in entries:
-            self._newest[each.id] = max(each.fence, before.get(each.id, 0), self._newest.get(each.id, 0))
-        return sorted([each for each in entries if each.fence == self._newest[each.id]], key=attrgetter("since"))
+        for each in filter(None, self._decoded.values()):
+            other = self._newest.get(each.id) or before.get(each.id, each)
+            self._newest[each.id] = other if other.fence > each.fence else each
+        return sorted(self._newest.values(), key=attrgetter("since"))
 
 
 def _decode(label: str, fence: int) -> Entry | None:

@@ -289,10 +289,12 @@ def picture(**labels):
     return Picture({fence: {"fence": fence, "label": label} for fence, label in rows.items()}, 0)
 
 
-def test_a_lost_lock_that_outlasts_its_successor_does_not_bring_back_old_data():
+def test_a_lock_that_outlasts_its_successor_keeps_the_registration_with_the_newest_data():
+    """A daemon crashes during an update. The first lock is kept, and the second one is not yet."""
     entries, old, new = Entries(), {"id": "w", "data": "old"}, {"id": "w", "data": "new"}
     assert [each.fields["data"] for each in entries.of(picture(_1=old, _2=new))] == ["new"]
-    assert entries.of(picture(_1=old)) == []
+    assert [each.fields["data"] for each in entries.of(picture(_1=old))] == ["new"]
+    assert entries.of(picture()) == []
 
 
 def test_labels_of_other_programs_are_ignored():
