@@ -286,7 +286,7 @@ class Episodes(Faults):
             world.call("members", rest[0])
 
     def cut_update(self) -> None:
-        """A daemon ends after it has granted the new lock of a registration, and before the program has read that."""
+        """A daemon ends after it has granted the new lock of a registration, before the program reads that."""
         world, (doomed, *rest) = self.world, self.hosts
         registrant = self._ensure(Registrant, doomed)
         self._ensure(MembersWatcher, rest[0])

@@ -229,7 +229,7 @@ class World(Stage):
         elif how == "cut" and isinstance(channel, RemoteChannel):
             channel.cut, program.unreachable_until = True, self.cluster.scheduler.now + micros
             self.cluster.scheduler.after(micros, channel.mend)
-        elif how == "hang_up" and channel is not None:
+        elif how == "hang_up" and isinstance(channel, RemoteChannel):  # nobody else can close a local socket
             channel.hang_up()
             channel.end.send(END)
         elif how == "kill":
