@@ -68,7 +68,7 @@ class Process:
         self._rng = rng
         self._ran = ran
         self._numbers = itertools.count(1)
-        self._due = False
+        self._due = self._is_closing = False
 
     # -- what the world does to it
 
@@ -86,12 +86,12 @@ class Process:
 
     def end(self) -> None:
         """End all tasks. The caller has cut the channel, so that their clean-up reaches nobody."""
-        self.alive, running = False, self.current
+        self.alive, self._is_closing, running = False, True, self.current
         for task in self.tasks:
             if task is not running:
                 self.current = task
                 task.context.run(task.flow.close)
-        self.tasks, self.current = [], running
+        self.tasks, self._is_closing, self.current = [], False, running
 
     # -- for the program
 
@@ -204,7 +204,7 @@ class Process:
 
     async def _sleep(self, limit: int | None, signals: tuple[Signal, ...]) -> None:
         task, asleep = self.owner(), True
-        if not self.alive:  # a clean-up that waits
+        if self._is_closing:  # a clean-up that waits
             raise GeneratorExit
 
         def wake() -> None:
