@@ -7,6 +7,8 @@ renewal concerns only the node that has the lock.
 
 from __future__ import annotations
 
+from itertools import islice
+
 from dlm.node.jobs import WINDOW
 from dlm.node.locks.handles import Handle, Request, Sessions
 from dlm.node.locks.operations import Operations
@@ -76,9 +78,12 @@ class HoldLimits(Timeouts):
             if now < self._paused_until:
                 return
             most, self._paused_until = 1, now + PAUSE_US
+        has_withdrawn = False
         for _, _, handle, request in self.due(now, most):
             if (due := self._due(handle)) > now:
                 self.add_at(due, handle, request)
+            elif handle.label and (has_withdrawn := has_withdrawn or self._withdraw_requests(handle.session)):
+                self.add_at(now + PAUSE_US, handle, request)
             elif self._is_in_session(handle):
                 self._free(handle)
             elif (lock := self._kept_lock(handle)) is not None and lock.kept is not None:
@@ -86,6 +91,19 @@ class HoldLimits(Timeouts):
                     self._replica.send(Kind.EXPIRE, (handle.key, *lock.key[1:], 0, 0, lock.kept.ticket))
                 else:
                     self.add_at(now + RETRY_US, handle, request)
+
+    def _withdraw_requests(self, session: int) -> bool:
+        """End some of a paused worker's requests for shards, and return True if there were any.
+
+        A shard would otherwise pass from one of them to the next, and stay unserved for a limit each time.
+        """
+        handles = self._sessions[session].handles.busy() if session in self._sessions else ()
+        waiting = (
+            each for each in handles if each.label and each.request and each.request.gate and not each.ending
+        )
+        for handle in (found := list(islice(waiting, WINDOW))):
+            self._operations.end_request(handle, "canceled", "the program was paused for its max_pause")
+        return bool(found)
 
     def _free(self, handle: Handle) -> None:
         which = handle.session, handle.h

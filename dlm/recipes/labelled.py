@@ -7,6 +7,7 @@ or a timer of the program, so they stop exactly while its process or its event l
 from __future__ import annotations
 
 import logging
+import math
 from typing import Any
 
 from dlm.client.session.connection import Connection
@@ -24,6 +25,7 @@ from dlm.errors import LockLost
 from dlm.recipes.observing import require_labels
 from dlm.types.locks import Mode
 from vsync.flows.deadline import Deadline, Timeout
+from vsync.helpers.timeouts import MAX_SECONDS
 from vsync.types.timing import default_keep
 
 RENEWALS = 10  #: in one ``max_pause``, so a pause of nine tenths of it is survived
@@ -42,7 +44,7 @@ class Labelled:
 
     def __init__(self, client: LockClient[Any], max_pause: Timeout, keep: Keep) -> None:
         self.client = client
-        self._max_pause = checked_max_hold(max_pause, "max_pause")
+        self._max_pause = checked_max_hold(MAX_SECONDS if max_pause == math.inf else max_pause, "max_pause")
         self._keep = checked_keep(keep)
 
     async def take(

@@ -13,6 +13,7 @@ their tokens rise in the order of their data.
 from __future__ import annotations
 
 import json
+import os
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from operator import attrgetter
@@ -26,7 +27,7 @@ from dlm.client.session.lock_client import LockClient
 from dlm.client.session.refusals import Title
 from dlm.client.session.time_options import Keep
 from dlm.client.session.with_blocks import Block
-from dlm.errors import DLMError, InvalidRequest, LockTimeout, NotConnected, NotHeld
+from dlm.errors import DLMError, ForkedProcess, InvalidRequest, LockTimeout, NotConnected, NotHeld
 from dlm.recipes import pins
 from dlm.recipes.copying import Portable, ProcessBound
 from dlm.recipes.labelled import Labelled, Renewer, Setbacks, is_lost
@@ -70,6 +71,7 @@ class Entry(NamedTuple):
     since: int  #: the token of its first lock since its last loss
     fields: Mapping[str, Any]  #: its label: ``data``, and what shards add
     fence: int
+    data_text: str  #: for comparisons, because Python takes 1 and True for equal
 
 
 class Entries:
@@ -100,7 +102,7 @@ def _decode(label: str, fence: int) -> Entry | None:
     with suppress(ValueError, RecursionError):
         match json.loads(label):
             case {"id": str(name), "data": _} as fields if isinstance(since := fields.get("since", fence), int):
-                return Entry(name, since, fields, fence)
+                return Entry(name, since, fields, fence, repr(fields["data"]))
     return None
 
 
@@ -117,6 +119,7 @@ class Registered:
         self._driver = options.client._connection.driver()
         self.renewer = Renewer(options.client._connection)
         self.has_begun = False
+        self._pid = os.getpid()
         self._published: dict[str, Any] | None = None  # the ``fields`` of the lock that it holds
         self._failure: DLMError | None = None  # of the last attempt
         self._changed = Signal()
@@ -153,6 +156,8 @@ class Registered:
 
     async def publish(self, fields: dict[str, Any], deadline: Deadline) -> None:
         """Replace the fields, and wait until observers can see these or later ones."""
+        if self._pid != os.getpid():
+            raise ForkedProcess(f"{self._title.text} belongs to the parent process; register again in the child")
         self.change(fields)
 
         def is_over() -> bool:
@@ -206,7 +211,7 @@ class Registered:
         await self._driver.wait(lambda: self._published is not self.fields or is_lost(held), None, *signals)
         if is_lost(held):
             self._published = None
-        return not (self._options.client._connection.closed or held._record.lost in OWN_ACTS)
+        return not (self._options.client._connection.closed or held._record.lost in OWN_ACTS - {"purged"})
 
     async def _take(self, claims: Claims, fields: Mapping[str, Any], old: LockHandle, since: int) -> LockHandle:
         """After a loss, the others have already closed ranks, so the registration becomes the youngest."""
@@ -233,7 +238,7 @@ class Registered:
         """Release the lock. Unless the cluster has an outage, observers can see that when this returns."""
         self._abandon()
         limit = Deadline(GRACE_S)
-        if await self._driver.wait(self._ended.done, limit.rest(), self._ended):
+        if self._pid == os.getpid() and await self._driver.wait(self._ended.done, limit.rest(), self._ended):
             unlocks: Sequence[Unlock] = self._ended.result
             for reply, _ in unlocks:
                 await self._driver.wait(reply.done, limit.rest(), reply)
@@ -316,19 +321,20 @@ class Members:
 
     def __init__(self, registry: RegistryBase[Any]) -> None:
         self._observer, self._entries = Observer(registry._options.client, registry._key), Entries()
-        self._last: list[tuple[str, Any]] | None = None
+        self._last: list[tuple[str, str]] | None = None
         self.claims = self._observer.claims
 
     async def next(self) -> dict[str, Any]:
         """Return the members: the first time at once, then when they differ."""
-        while (members := _data_by_id(self._entries.of(await self._observer.next()))) == self._last:
-            pass
-        self._last = members
-        return dict(members)
+        while True:
+            entries = self._entries.of(await self._observer.next())
+            if (texts := [(each.id, each.data_text) for each in entries]) != self._last:
+                self._last = texts
+                return _data_by_id(entries)
 
 
-def _data_by_id(entries: Sequence[Entry]) -> list[tuple[str, Any]]:
-    return [(each.id, each.fields["data"]) for each in entries]
+def _data_by_id(entries: Sequence[Entry]) -> dict[str, Any]:
+    return {each.id: each.fields["data"] for each in entries}
 
 
 class RegistryBase(Portable, Generic[R]):
@@ -373,7 +379,7 @@ class RegistryBase(Portable, Generic[R]):
             NotConnected: The daemon is unavailable.
         """
         with refusals.called(self._key, Title(self.name, f"the registry {name_text(self.name)!r}")):
-            return dict(_data_by_id(Entries().of(await picture_of(self._options.client, claims, self._key))))
+            return _data_by_id(Entries().of(await picture_of(self._options.client, claims, self._key)))
 
     def __repr__(self) -> str:
         return f"<dlm.{type(self).__name__} {name_text(self.name)!r}>"

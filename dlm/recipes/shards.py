@@ -96,6 +96,15 @@ def share_of(worker: str, workers: Sequence[str], count: int) -> int:
     return each + (workers.index(worker) < remainder)
 
 
+def as_failure(error: BaseException) -> Exception:
+    """Return an exception of ``serve`` as one that a seat survives. ``SystemExit`` would end only its thread."""
+    if isinstance(error, Exception):
+        return error
+    failure = RuntimeError(f"{type(error).__name__} in serve() cannot stop the worker; use stop()")
+    failure.__cause__ = error
+    return failure
+
+
 class Seat:
     """The claim of a worker to one shard. Its own thread or task takes the lock, serves, and releases."""
 
@@ -104,6 +113,7 @@ class Seat:
         self.held: LockHandle | None = None
         self._shard: ShardBase[Any] | None = None
         self._leaving = Cancellation()
+        self._has_run: dict[None, bool] = {}  # an interrupt may prevent ``run``, so the first to come decides
         self.ended = Reply()
 
     def leave(self) -> None:
@@ -111,10 +121,13 @@ class Seat:
         self._leaving.set()  # first: either this finds the shard, or ``_serve_once`` finds this
         if (shard := self._shard) is not None:
             shard._end()
+        if not self._has_run.setdefault(None, False):
+            self.ended.settle(None, None)
 
     async def run(self) -> None:
         """Own one shard after the other, until ``leave``."""
         worker, retry_s = self._worker, FIRST_RETRY_S
+        self._has_run.setdefault(None, True)
         try:
             while not self._leaving.is_set:
                 try:
@@ -254,12 +267,14 @@ class Worker:
     def _resize(self, share: int) -> None:
         self._seats.sort(key=lambda seat: seat.held is None)  # W4
         self._leaving = [seat for seat in self._leaving if not seat.ended.settled] + self._seats[share:]
-        surplus, self._seats = self._seats[share:], self._seats[:share]
-        for seat in reversed(surplus):  # the requests first, or they would get this worker's own shards
+        del self._seats[share:]
+        # All of them, because an interrupt may have cut the last call short. The requests go first, or they would
+        # get this worker's own shards.
+        for seat in reversed(self._leaving):
             seat.leave()
         while len(self._seats) < share:
-            self.driver.spawn((seat := Seat(self)).run)
-            self._seats.append(seat)
+            self._seats.append(seat := Seat(self))
+            self.driver.spawn(seat.run)
 
     async def _await_successors(self) -> None:
         """W5. Its registration stays until the end, because ``owners`` needs the data."""
@@ -325,15 +340,20 @@ class Owners:
     def __init__(self, shards: ShardsBase[Any]) -> None:
         self._shards, self._entries = shards, Entries()
         self._observer = Observer(shards._options.client, shards._key, has_permits=True)
-        self._last: dict[int, Any] | None = None
+        self._last: dict[int, str] | None = None
         self.claims = self._observer.claims
 
     async def next(self) -> dict[int, Any]:
         """Return the owners: the first time at once, then when they differ."""
-        while (owners := self._shards._owners_in(await self._observer.next(), self._entries)) == self._last:
-            pass
-        self._last = owners
-        return dict(owners)
+        while True:
+            owners = self._shards._owners_in(await self._observer.next(), self._entries)
+            if (texts := {number: each.data_text for number, each in owners.items()}) != self._last:
+                self._last = texts
+                return _data_of(owners)
+
+
+def _data_of(owners: dict[int, Entry]) -> dict[int, Any]:
+    return {number: each.fields["data"] for number, each in owners.items()}
 
 
 S = TypeVar("S", bound=ShardBase[Any])
@@ -405,14 +425,15 @@ class ShardsBase(ProcessBound, Generic[S]):
             NotConnected: The daemon is unavailable.
         """
         with refusals.called(self._key, Title(self.name, f"the shards {name_text(self.name)!r}")):
-            return self._owners_in(await picture_of(self._options.client, claims, self._key, True), Entries())
+            picture = await picture_of(self._options.client, claims, self._key, True)
+        return _data_of(self._owners_in(picture, Entries()))
 
-    def _owners_in(self, picture: Picture, entries: Entries) -> dict[int, Any]:
+    def _owners_in(self, picture: Picture, entries: Entries) -> dict[int, Entry]:
         workers = entries.of(picture)
         self._agreeing(workers)
-        data = {each.id: each.fields["data"] for each in workers if each.fields.get("shards") == self.count}
+        by_id = {each.id: each for each in workers if each.fields.get("shards") == self.count}
         owned = [(row["permit"], row["label"]) for row in picture.holders.values() if "permit" in row]
-        return {number: data[worker] for number, worker in sorted(owned) if worker in data}
+        return {number: by_id[worker] for number, worker in sorted(owned) if worker in by_id}
 
     def _agreeing(self, entries: Sequence[Entry]) -> list[Entry]:
         """Return the workers that have a share. Raises ``InvalidRequest`` if the oldest disagrees (W6)."""
@@ -454,8 +475,8 @@ class Shards(ShardsBase[Shard]):
     async def _call(self, serve: Serve, shard: Shard) -> None:
         try:
             serve(shard)
-        except (SystemExit, KeyboardInterrupt) as error:  # it would end only this thread, and the seat with it
-            raise RuntimeError(f"{type(error).__name__} in serve() cannot stop the program; use stop()") from error
+        except BaseException as error:  # noqa: BLE001 - code of the program
+            raise as_failure(error)  # noqa: B904 - it has its cause
 
     def watch(self) -> Iterator[dict[int, Any]]:
         """Yield what :meth:`~dlm.Shards.owners` returns, at once and after each change, indefinitely.

@@ -12,7 +12,7 @@ from dlm.client.aio.lock import AsyncBlock
 from dlm.client.aio.recipes import AsyncTermEnd
 from dlm.client.session.flows import Claims, async_call
 from dlm.recipes.registry import Members, RegistrationBase, RegistryBase
-from dlm.recipes.shards import Owners, Serve, ShardBase, ShardsBase
+from dlm.recipes.shards import Owners, Serve, ShardBase, ShardsBase, as_failure
 
 
 class AsyncRegistration(RegistrationBase, AsyncBlock["AsyncRegistration"]):
@@ -73,24 +73,32 @@ class AsyncShards(ShardsBase[AsyncShard]):
         await self._run_worker(serve, data)
 
     async def _call(self, serve: Serve, shard: AsyncShard) -> None:
-        """``serve`` runs in the seat's task, so the seat cannot release the lock earlier, whoever cancels it."""
-        task = asyncio.current_task()
-        assert task is not None
-        if not inspect.isawaitable(work := serve(shard)):
-            raise TypeError(f"serve must be a coroutine function, but {serve!r} has returned {work!r}")
-        cancels: list[bool] = []
-        shard._on_ending = lambda: cancels.append(task.cancel())
-        try:
+        """The seat waits for the end of ``serve``, whoever cancels either, so it never releases the lock earlier.
+
+        ``serve`` needs a task of its own, because its cancellations cannot be told from those of the seat.
+        """
+
+        async def call() -> None:
+            if not inspect.isawaitable(work := serve(shard)):
+                raise TypeError(f"serve must be a coroutine function, but {serve!r} has returned {work!r}")
             await work
-        except asyncio.CancelledError as error:
-            if not task.cancelling():
-                raise RuntimeError("serve() has awaited something that was cancelled") from error
-        finally:
-            shard._on_ending = None
-            for _ in cancels:
-                task.uncancel()
-            if task.cancelling():  # by others, as when the event loop ends
-                raise asyncio.CancelledError
+
+        task, is_cancelled = asyncio.create_task(call()), False
+        shard._on_ending = task.cancel
+        while not task.done():
+            try:
+                await asyncio.wait([task])
+            except asyncio.CancelledError:  # as when the event loop ends
+                is_cancelled = True
+                if not task.cancelling():
+                    shard._end()
+        shard._on_ending, failure = None, None if task.cancelled() else task.exception()
+        if is_cancelled:
+            raise asyncio.CancelledError
+        if failure is not None:
+            raise as_failure(failure)
+        if task.cancelled() and not shard._ending.is_set:
+            raise RuntimeError("serve() was cancelled, or has awaited something that was")
 
     async def watch(self) -> AsyncIterator[dict[int, Any]]:
         """Yield the data of each shard's owner by the shard's number, at once and after each change.

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import math
 import pickle
 import queue
 
@@ -172,6 +173,22 @@ def test_a_pause_during_the_first_request_only_delays_it(nodes):
         await registration.__aexit__(None, None, None)
 
     asyncio.run(program())
+
+
+def test_a_change_between_values_that_python_takes_for_equal_is_seen(cluster, name):
+    registry = cluster.connect().registry(name, max_pause=math.inf)
+    with registry.register(0) as me:
+        watcher = Watcher(registry.watch())
+        assert watcher.next()[me.id] == 0
+        me.update(False)
+        assert watcher.next()[me.id] is False
+
+
+def test_a_forked_child_cannot_update_it(cluster, name, monkeypatch):
+    with cluster.connect().registry(name).register() as me, monkeypatch.context() as patch:
+        patch.setattr(me._registered, "_pid", 0)
+        with pytest.raises(dlm.ForkedProcess):
+            me.update(1)
 
 
 def test_an_idle_registry_sends_nothing_and_outlasts_any_time(nodes):

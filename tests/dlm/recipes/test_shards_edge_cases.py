@@ -3,7 +3,6 @@
 import asyncio
 import os
 import threading
-import time
 from contextlib import suppress
 
 import pytest
@@ -11,15 +10,6 @@ import pytest
 import dlm
 from dlm.recipes import shards as recipe
 from tests.waiting import until
-
-SOON_S = 3
-
-
-def soon(condition):
-    limit = time.monotonic() + SOON_S
-    while not condition() and time.monotonic() < limit:
-        time.sleep(0.02)
-    return condition()
 
 
 @pytest.fixture(autouse=True)
@@ -53,7 +43,7 @@ def test_an_async_serve_is_restarted_after_a_cancellation_of_its_own(cluster, na
     async def main():
         shards = cluster.async_client().shards(name, 1)
         worker = asyncio.create_task(shards.run(serve))
-        await asyncio.to_thread(soon, lambda: len(calls) > 1)
+        await asyncio.to_thread(until, lambda: len(calls) > 1)
         shards.stop()
         await worker
 
@@ -73,20 +63,21 @@ def test_a_serve_in_a_thread_is_restarted_after_any_exception(cluster, name):
 
     worker = threading.Thread(target=shards.run, args=(serve,), daemon=True)
     worker.start()
-    soon(lambda: len(calls) > 1)
+    until(lambda: len(calls) > 1)
     shards.stop()
     worker.join()
     assert calls == [0, 0]
 
 
 def test_an_interrupt_while_seats_start_leaves_no_shard_behind(cluster, name, monkeypatch):
-    locks, served = cluster.connect(), []
+    locks, served, seats = cluster.connect(), [], []
     driver = type(locks._connection.driver())
     spawn = driver.spawn
 
     def interrupted(self, flow):
         spawn(self, flow)
         if isinstance(getattr(flow, "__self__", None), recipe.Seat):
+            seats.append(flow.__self__)
             raise KeyboardInterrupt
 
     def serve(shard):
@@ -96,7 +87,8 @@ def test_an_interrupt_while_seats_start_leaves_no_shard_behind(cluster, name, mo
     monkeypatch.setattr(driver, "spawn", interrupted)
     with suppress(KeyboardInterrupt):
         locks.shards(name, 1).run(serve)
-    assert not soon(lambda: any(shard.valid and not shard.ending for shard in served))
+    assert [seat._leaving.is_set for seat in seats] == [True]
+    until(lambda: not any(shard.valid for shard in served))
 
 
 def test_a_shard_that_is_released_late_goes_to_a_paused_worker_only_once(cluster, name):
@@ -132,9 +124,10 @@ def test_a_shard_that_is_released_late_goes_to_a_paused_worker_only_once(cluster
         until(lambda: sum(bool(shard.ending) for shard in owned.copy().values()) == 4)
         slots.release()
         until(lambda: len(owned) == 7)
-        began = time.monotonic()
+        (number,) = set(range(8)) - owned.keys()
         until(lambda: len(owned) == 8)
-        assert time.monotonic() - began < 3
+        events = cluster.connect().history(f"{name}/shards/permits/{number}").events
+        assert sum(event.what == "expired" for event in events) <= 1
     finally:
         wake.set()
         first.stop()
@@ -143,7 +136,7 @@ def test_a_shard_that_is_released_late_goes_to_a_paused_worker_only_once(cluster
             thread.join()
 
 
-def test_a_worker_whose_process_purges_its_locks_ends_or_registers_again(cluster, name):
+def test_a_worker_whose_process_purges_its_locks_registers_again(cluster, name):
     locks = cluster.connect()
     shards = locks.shards(name, 1)
 
@@ -156,7 +149,7 @@ def test_a_worker_whose_process_purges_its_locks_ends_or_registers_again(cluster
     try:
         until(shards.owners)
         locks.purge(1, os.getpid())
-        assert soon(lambda: not worker.is_alive() or shards.owners())
+        until(shards.owners)
     finally:
         shards.stop()
         worker.join()
