@@ -7,7 +7,8 @@ WORK-RESTART   A rolling restart moves no shard, and unregisters nobody.
 WORK-HANDOVER  A worker that stops serves on until its successors are waiting, and no longer.
 WORK-FROZEN    The shards of a frozen worker are served again soon after ``max_pause``.
 WORK-COUNT     A worker with another number of shards gets an error, and disturbs nobody.
-WORK-IDLE      Idle registrations, shards and watches cause no ordered message, and neither do reads.
+WORK-IDLE      Idle registrations, shards and watches cause no ordered message, and neither do reads. Only
+               that of an election without candidates costs one, if its lockspace answers at delivery.
 """
 
 from __future__ import annotations
@@ -197,7 +198,8 @@ class Episodes(Faults):
             for kind in READS:
                 world.call(kind, self.hosts[0])
             world.wait(1.5)
-        if self._is_prompt and world.ordered != before:
+        is_vacant = world.plan.answer == "delivery" and not any(isinstance(each, Candidate) for each in world.roles)
+        if self._is_prompt and world.ordered - before > is_vacant:
             raise Violation("WORK-IDLE", f"{world.ordered - before} messages were ordered")
 
     # -- faults
