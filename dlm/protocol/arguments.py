@@ -46,6 +46,9 @@ __all__ = [
     "name", "number", "permissions", "prefix", "space", "split_by_size", "value", "value_limit",
 ]  # fmt: skip
 
+#: Owners of requests that belong to no thread have numbers above those of threads. Deadlock detection assumes that
+#: an owner needs everything that it waits for. That is wrong for a caller that needs one of several locks.
+APART = 1 << 40
 MAX_NAME = 300  #: bytes
 MAX_RECIPE_NAME = 255  #: bytes; a recipe appends to it for the names of its locks
 MAX_SPACE_NAME = 64  #: bytes

@@ -7,6 +7,7 @@ from enum import IntEnum
 from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
+from dlm.protocol.arguments import APART
 from dlm.protocol.labels import label_in, program_in
 from dlm.protocol.modes import CONFLICTING, CR, CW, EX, NL, NONE, NOTIFY, PERSISTENT, PR, PW
 
@@ -179,6 +180,11 @@ class Lock:
         lock = cls(key, op.mode, op.flags, op.value, op.pid, op.program, now, op.xid, op.owner)
         lock.multilock = op.multilock
         return lock
+
+    def disown(self) -> None:
+        """Give the lock an owner of its own, which waits for nothing. It must not be in the index of waits."""
+        self.requester = _requester(*self.key[:2], *self.requester[:2], 0, APART + self.key[2] % APART)
+        self.waiter = self.requester.waiter
 
     def encode(self) -> tuple[Any, ...]:
         """Return the replicated part as a msgpack-able tuple."""

@@ -60,6 +60,19 @@ def test_an_adoption_gives_up_without_quorum(how, code, shared):
 
 
 @pytest.mark.parametrize("shared", [False, True])
+def test_the_caller_of_a_withdrawn_adoption_waits_for_the_orphan_like_any_other(shared):
+    bus = with_orphan(shared)
+    for node in (1, 2, 3):
+        bus[node].service.table.context.publishes = True  # the views of this rig name no release
+    rid, h = bus.lock(1, orphan=True, owner=7)
+    assert "fence" in done(bus, rid)
+    bus.call(1, "unlock", h=h, keep=True)
+    rid, _ = bus.lock(1, owner=7, timeout_us=50 * MS)
+    bus.advance(100 * MS)
+    assert done(bus, rid) == "timeout"
+
+
+@pytest.mark.parametrize("shared", [False, True])
 def test_a_withdrawal_crosses_the_reply(shared):
     bus = with_orphan(shared)
     rid, h = bus.lock(1, orphan=True)
