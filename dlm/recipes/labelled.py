@@ -57,18 +57,21 @@ class Labelled:
         """
         while True:
             try:
-                return await self._take_once(claims, session, name, label, title, deadline, permits)
+                limit = self._max_pause or await _default_pause(session)
+                held = await self._take_once(claims, session, name, label, title, deadline, permits, limit)
             except LockLost as lost:  # the program was paused between the grant and its reply
                 if lost.reason != MAX_HOLD or deadline.over:
                     raise
+            else:  # a node tells the keep time only when it has had a quorum
+                if self._max_pause or permits or deadline.over or limit == _pause_in(session):
+                    return held
 
     async def _take_once(
         self, claims: Claims, session: Session, name: bytes, label: str, title: Title, deadline: Deadline,
-        permits: int,
+        permits: int, limit: float,
     ) -> LockHandle:  # fmt: skip
         claims._abandon()
         require_labels(session)
-        limit = self._max_pause or await _default_pause(session)
         held: LockHandle = self.client._handle_class(session, name, Mode.EX if permits else Mode.CR)
         held._record.label, held._record.title = label, title
         held._choose_keep(self._keep)
@@ -83,6 +86,10 @@ class Labelled:
 async def _default_pause(session: Session) -> float:
     if session.connection.moves and not session.root.keep_us:
         await session.answer(session.probe())  # the node has pushed its keep time before this reply
+    return _pause_in(session)
+
+
+def _pause_in(session: Session) -> float:
     keep_us = session.root.keep_us or default_keep(session.channel.welcome["lease_us"])
     return PAUSES_PER_KEEP * max(keep_us, int(session.channel.welcome["lease_us"])) / 1e6
 

@@ -193,13 +193,14 @@ class Episodes(Faults):
         world = self.world
         self._steady(1)
         world.call("offer", self.hosts[0])
+        is_vacant = world.plan.answer == "delivery" and not any(isinstance(each, Candidate) for each in world.roles)
         for _ in range(2):  # the first reads may make names shared, and the new locks get their tickets
             before = world.ordered
             for kind in READS:
-                world.call(kind, self.hosts[0])
+                if not (is_vacant and kind == "leader"):
+                    world.call(kind, self.hosts[0])
             world.wait(1.5)
-        is_vacant = world.plan.answer == "delivery" and not any(isinstance(each, Candidate) for each in world.roles)
-        if self._is_prompt and world.ordered - before > is_vacant:
+        if self._is_prompt and world.ordered != before:
             raise Violation("WORK-IDLE", f"{world.ordered - before} messages were ordered")
 
     # -- faults
