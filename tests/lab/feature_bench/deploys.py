@@ -7,6 +7,7 @@ import time
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
 from functools import partial
+from typing import Any
 
 from tests.lab.feature_bench.callers import WAIT_S
 from tests.lab.feature_bench.rates import System, warm_up
@@ -48,7 +49,7 @@ def deploys(options: Options) -> Iterator[Line]:
 
 
 def _start(stack: ExitStack, options: Options, rows: Sequence[str]) -> Iterator[tuple[str, Workers]]:
-    def fleet(servers: Servers, body: object, *more: object) -> Workers:
+    def fleet(servers: Servers, body: Any, *more: object) -> Workers:
         jobs = [(body, (*arguments, *more)) for _, arguments in servers.jobs]
         return stack.enter_context(servers._replace(jobs=jobs).programs(WORKERS))
 

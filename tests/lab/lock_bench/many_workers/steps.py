@@ -44,7 +44,7 @@ class Trial:
 
     def __init__(self, cluster: CheckoutCluster, hosts: Workers, workers: int, shards: int) -> None:
         self._cluster, self._hosts, self._workers, self._shards = cluster, hosts, workers, shards
-        self._idle_rates = 0.0, 0.0  # of the daemons and the clients
+        self._idle_rates: tuple[float, ...] = 0.0, 0.0  # of the daemons and the clients
         self._exited_s = 0.0  # the CPU time of daemons that have been restarted
 
     def run(self, keep_s: float, has_restarts: bool) -> Iterator[Cost]:
@@ -130,4 +130,6 @@ class Trial:
 
     def _holders(self) -> list[tuple[bytes, dlm.Holder]]:
         with dlm.Client(self._cluster.nodes[0].url) as locks:
-            return [(info.name, holder) for info in locks.ls(f"{NAME}/", fresh=True) for holder in info.holders]
+            return [
+                (info.name, holder) for info in locks.ls(f"{NAME}/", fresh=True) for holder in info.holders or ()
+            ]

@@ -88,7 +88,7 @@ class Call:
         """The job is skipped only after a run that no confirmed reset has followed."""
         ends, reset_at, own = self._facts.run_ends, self._facts.reset_at, []
 
-        def job(_: object) -> None:
+        async def job(_: object) -> None:
             own.append(len(ends))
             ends.append(math.inf)
 
@@ -112,6 +112,7 @@ class Call:
         shard = f"{SHARDS}/shards/permits/{rng.randrange(world.plan.shards)}"
         everyone = [each for each in (*world.registrations.values(), *world.workers.values()) if each.is_valid]
         targets = [(each.held.name, each.held.fence) for each in everyone if each.held]
-        name, fence = rng.choice([(shard, None), (shard, None), (f"{ELECTION}/leader", None), *targets])
+        whole: list[tuple[str | bytes, int | None]] = [(shard, None), (shard, None), (f"{ELECTION}/leader", None)]
+        name, fence = rng.choice([*whole, *targets])
         world.say(f"{self}: {name!r}")
         world.met["lock broken"] += len(await self._client.break_lock(name, fence=fence))

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 from collections import Counter
+from collections.abc import Awaitable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
@@ -105,7 +106,7 @@ class Role:
 
         vars(options)["take"] = tapped
 
-    async def _take_shard(self, request: Any) -> LockHandle:
+    async def _take_shard(self, request: Awaitable[LockHandle]) -> LockHandle:
         raise NotImplementedError
 
 
@@ -135,7 +136,7 @@ class Worker(Role):
         super().stop()
         self.process.signal(self.rng.choice([self.shards.stop, self._cancel]))
 
-    async def _take_shard(self, request: Any) -> LockHandle:
+    async def _take_shard(self, request: Awaitable[LockHandle]) -> LockHandle:
         self.requests += 1
         try:
             return await request
@@ -265,7 +266,7 @@ class Candidate(Role):
     async def _read_own_release(self, session: Any, fence: int, unlock: Reply) -> None:
         """A program sees what it has just done, even before that is confirmed."""
         leader = await self._election.leader()
-        is_same_session = self.program.client._session is session and not session.closed
+        is_same_session = not session.closed and self.program.client._session is session
         if leader and leader.term == fence and is_same_session and unlock.error is None:
             self.world.fail(Violation("WORK-STALE", f"{self} finds itself as the leader after its release"))
 

@@ -81,6 +81,7 @@ class Episodes(Faults):
             world.wait(LOOK)
             if (missing := world.missing()) is None:
                 return world.ownership.owners()
+        assert missing is not None
         raise Violation(*missing)
 
     def _read_truth(self) -> None:
@@ -267,8 +268,8 @@ class Episodes(Faults):
     def strand(self) -> None:
         """A node applies releases that nobody else gets, shows them to its observers, and crashes."""
         world, (doomed, *rest) = self.world, self.hosts
-        for each in world.active(Candidate):
-            world.stop(each)
+        for candidate in world.active(Candidate):
+            world.stop(candidate)
         self._ensure(MembersWatcher, doomed)
         leaving = [self._ensure(Registrant, doomed), world.start(Candidate, doomed)]
         self._calm_down()
