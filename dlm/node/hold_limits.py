@@ -25,6 +25,7 @@ from dlm.table.messages import RESUME, Kind
 from dlm.table.names.history import Held
 
 PAUSE_US = 5_000  #: while too many messages of this node are under way
+WITHDRAWAL_US = 200_000  #: An expired lock waits no longer for the end of its worker's requests.
 RETRY_US = 20_000  #: until the next look at a lock that is about to be parked
 
 
@@ -82,7 +83,11 @@ class HoldLimits(Timeouts):
         for _, _, handle, request in self.due(now, most):
             if (due := self._due(handle)) > now:
                 self.add_at(due, handle, request)
-            elif handle.label and (has_withdrawn := has_withdrawn or self._withdraw_requests(handle.session)):
+            elif (
+                handle.label
+                and now < due + WITHDRAWAL_US
+                and (has_withdrawn := has_withdrawn or self._withdraw_requests(handle.session))
+            ):
                 self.add_at(now + PAUSE_US, handle, request)
             elif self._is_in_session(handle):
                 self._free(handle)
