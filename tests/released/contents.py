@@ -69,7 +69,7 @@ def read_state_directory(state: Path, cluster: str, node: int) -> dict[str, Any]
             copy = directory.open_store(STORE)
             return {
                 "record": StateRecord.decode(directory.record),
-                "keep": directory.former_keep(),
+                "keep": directory.former_keep() or 0,
                 "replicas": directory.former_replicas(),
                 "key_store": Folder(state).read(),
                 "facts": {"stamp": copy.stamp, **facts_in(copy.rows)},

@@ -35,13 +35,15 @@ def take_declaration(environment: MutableMapping[str, str], wall_time: int) -> b
 
 
 def keep_at_start(
-    config: ClusterConfig, record: bytes | None, stored_keep: int, declared_new: bool, has_disk: bool = True
+    config: ClusterConfig, record: bytes | None, stored_keep: int | None, declared_new: bool, has_disk: bool = True
 ) -> int:
     """Return the longest keep time that a lock from before this start may have. The caller must store it.
 
-    Raises ``ValueError`` if the record cannot be read.
+    ``stored_keep`` is ``None`` if its file is missing. Raises ``ValueError`` if the record cannot be read.
     """
     remembers_cluster = record is not None and StateRecord.decode(record).last_primary.seq > 0
+    if stored_keep is None:
+        stored_keep = config.timing.keep if remembers_cluster else 0
     is_single = len(config.peers) == 1
     # A host that founds a cluster by its seeds has stored a keep time already, but may declare a longer one.
     is_founded_now = is_single and config._stored_peers and not stored_keep

@@ -119,10 +119,12 @@ class Confirmations:
             return
         if self.repeats_keep(handle):
             return
-        self.keeps += bool(self._sessions.keep_time(handle))
+        keep_us = self._sessions.keep_time(handle)
+        self.keeps += bool(keep_us)
+        self._replica.keep.before_reply(keep_us, self._replica.now)
         rid, handle.keep_rid = handle.keep_rid, 0
         if rid:
-            result = {"keep_us": self._sessions.keep_time(handle), "generation": self._generation(handle)}
+            result = {"keep_us": keep_us, "generation": self._generation(handle)}
             self.add_watermark(handle, result)
             if rid == BY_NODE:
                 result["h"] = handle.h

@@ -139,7 +139,7 @@ class Losses:
         held = [each for each in handles if each is not None and each.mode != NONE and not each.ending]
         suspended = self._suspended.setdefault(session.handles.session, _Suspended(session, cause))
         suspended.keys |= {each.h: each.key for each in held}
-        self._suspended_until = self._replica.lease.all_over(self._replica.now) + self._replica.keep.longest
+        self._suspended_until = self._replica.lease.all_over(self._replica.now) + self._replica.keep.at_most
         self.log_at = self.log_at or self._suspended_until
         return {each.h for each in held}
 
@@ -193,7 +193,7 @@ class Losses:
     def _remember_end(self, session: Session, cause: str) -> None:
         replica, program = self._replica, (session.who.pid, session.who.name)
         self._ends.pop(program, None)
-        self._ends[program] = cause, replica.lease.all_over(replica.now) + 2 * replica.keep.longest + OVERDUE_US
+        self._ends[program] = cause, replica.lease.all_over(replica.now) + 2 * replica.keep.at_most + OVERDUE_US
         if len(self._ends) > REMEMBERED_ENDS:
             del self._ends[next(iter(self._ends))]
 
@@ -243,7 +243,7 @@ class Losses:
         """Write the lines that wait."""
         replica = self._replica
         if not replica.open:  # no program can resume its locks yet
-            self._suspended_until = replica.lease.all_over(replica.now) + replica.keep.longest
+            self._suspended_until = replica.lease.all_over(replica.now) + replica.keep.at_most
         for number in list(self._suspended) if replica.now >= self._suspended_until else ():
             if (lost := self._suspended.pop(number)).keys:
                 self._add(

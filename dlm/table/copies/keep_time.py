@@ -5,6 +5,9 @@ for those. But a table that begins empty knows none, so all its grants wait for 
 may have. That can be longer than the setting, which may have been lowered. So each node stores the longest time
 that it knows, and reports it in the commit token. It also reports the rest of such a wait, for nodes that join.
 A node with an empty disk starts with the keep time of its configuration (``vsync.config.new_cluster``).
+
+In a larger cluster, other members can keep locks while this node is away, so it always stores at least the setting.
+The only node of a cluster answers every KEEP itself. It stores a time only while a lock has it (M21).
 """
 
 from __future__ import annotations
@@ -36,6 +39,7 @@ class KeepTime:
         self._lease = lease
         self.setting = 0  #: for locks that are kept from now on; 0: none is
         self.longest = host.config._former_keep  #: of any handle that may be valid; the state directory has it
+        self.least = 0  #: what ``longest`` is even while no lock is kept
         self.review_at = 0  #: until then ``longest`` does not fall: an older KEEP may be under way
         self._empty_until = 0  #: kept locks of a lost table may be valid until then
         self._why = ""
@@ -45,11 +49,16 @@ class KeepTime:
         """Why the grace period lasts so long, if kept locks of a lost table are the cause; otherwise empty."""
         return self._why if self._empty_until >= self._lease.grace_until else ""
 
+    @property
+    def at_most(self) -> int:
+        """The longest keep time that a lock has now, or can get."""
+        return max(self.longest, self.setting)
+
     def report(self, attempts: Sequence[View], now: int) -> dict[int, bytes]:
         """Return the aside of this node, as if it had also installed these pending views."""
         longest, rest = self.longest, self.empty_wait(now)
         for view in attempts:
-            longest = max(longest, self._setting_in(view), _reported(view)[0])
+            longest = max(longest, self._least_in(view), _reported(view)[0])
             if view.primary:
                 rest = max(rest, self._wait_in(view, decide_view(view), now))
         return {KEEP_ASIDE: msgpack.packb((longest, rest))} if longest or rest else {}
@@ -58,12 +67,18 @@ class KeepTime:
         """A regular view has come, and the lease has taken it in."""
         if view.primary:
             self.setting = self._setting_in(view) if self._host.config.quorum.excludes else 0
+            self.least = min(self.setting, self._least_in(view))
             if self._host.me.node not in decision.full and (wait := self._wait_in(view, decision, now)):
                 self._empty_until = max(self._empty_until, now + wait)
                 self._why = WHY_EMPTY_DISKS if newest_primary(view.entries.values()) == NO_RING else WHY
                 self._lease.wait_for_all(self._empty_until, now, self._why)
                 self._host.event("dlm.grants_wait", ms=(self._empty_until - now) // 1000, why=self._why)
-        self._store(max(self.longest, self.setting, _reported(view)[0]), now)
+        self._store(max(self.longest, self.least, _reported(view)[0]), now)
+
+    def before_reply(self, keep_time: int, now: int) -> None:
+        """The table has applied a KEEP. The host syncs what is stored here before it sends any later reply."""
+        if keep_time > self.longest:
+            self._store(max(keep_time, self.setting), now)  # other keep times then need no write of their own
 
     def empty_wait(self, now: int) -> int:
         """Return how long grants still wait because a table has started empty."""
@@ -74,8 +89,8 @@ class KeepTime:
         return now < self._empty_until
 
     def review(self, in_table: Iterable[int], now: int) -> None:
-        """Forget a time that is longer than the setting and than those of the locks in the complete table."""
-        self._store(max([self.setting, *in_table]), now)
+        """Forget a time that is longer than ``least`` and than those of the locks in the complete table."""
+        self._store(max([self.least, *in_table]), now)
 
     def _store(self, longest: int, now: int) -> None:
         self.review_at = max(self._lease.all_over(now) + stretched(longest), self._empty_until)
@@ -91,8 +106,13 @@ class KeepTime:
             rest = max([rest, *(saved[node].empty_wait for node in decision.restored)])  # M20
             return rest and stretched(rest)
         if newest_primary(view.entries.values()) != NO_RING:  # a node may have crashed before it stored the time
-            longest = max(longest, self._setting_in(view))
+            longest = max(longest, self._least_in(view))
         return longest and self._lease.all_over(now) - now + stretched(longest)
+
+    def _least_in(self, view: View) -> int:
+        """Return the keep time that a lock may get without this node's knowledge."""
+        nodes = node_list_of(view.entries)
+        return self._setting_in(view) if nodes is not None and len(nodes.peers) > 1 else 0
 
     def _setting_in(self, view: View) -> int:
         """Return the agreed keep time. A single node without a disk loses its table at each restart (M21)."""

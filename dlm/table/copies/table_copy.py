@@ -147,7 +147,7 @@ class Replica:
 
     def _review_keep_time(self, now: int) -> None:
         keep = self.keep
-        if keep.longest > keep.setting and now >= keep.review_at and self.may_reply:
+        if keep.longest > keep.least and now >= keep.review_at and self.may_reply:
             keep.review((1000 * lock.kept.keep_ms for lock in self.table.waits.kept if lock.kept), now)
 
     # -- messages of this node -------------------------------------------------------------------------------

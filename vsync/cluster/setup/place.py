@@ -244,7 +244,8 @@ class Place:
                 )
                 return setting
 
-        return at_least(timing.lease, directory.longest_lease) + at_least(timing.keep, directory.former_keep)
+        keep = at_least(timing.keep, lambda: directory.former_keep() or 0)
+        return at_least(timing.lease, directory.longest_lease) + keep
 
     def write_config(
         self,

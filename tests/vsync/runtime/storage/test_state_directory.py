@@ -27,6 +27,17 @@ def test_a_record_survives_and_the_incarnation_grows(tmp_path: Path) -> None:
     second.close()
 
 
+def test_a_new_keep_time_needs_no_space(tmp_path: Path) -> None:
+    with closing(StateDirectory(tmp_path, "c" * 63, 1)) as directory:
+        assert directory.former_keep() is None
+        directory.store_keep(0)
+        before = (tmp_path / "keep").stat()
+        directory.store_keep(1 << 40)
+        after = (tmp_path / "keep").stat()
+        assert (after.st_ino, after.st_size, directory.former_keep()) == (before.st_ino, before.st_size, 1 << 40)
+        assert after.st_size <= 512
+
+
 def test_the_incarnation_grows_although_the_clock_went_back(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
