@@ -84,7 +84,7 @@ class Labelled:
 
 
 async def _default_pause(session: Session) -> float:
-    if session.connection.moves and not session.root.keep_us:
+    if session.connection.moves and not (session.root.keep_us or session.root.gives_tickets):
         await session.answer(session.probe())  # the node has pushed its keep time before this reply
     return _pause_in(session)
 

@@ -80,8 +80,9 @@ class Dialer(ABC, Generic[S]):
     def __init__(self, new_channel: Callable[[], Flow[Channel]], reconnect: bool) -> None:
         self.new_channel = new_channel
         self.reconnect = reconnect
-        #: Its locks may be kept; not with a node in the same process, which returns only as a different node.
-        self.moves = reconnect
+        self.moves = reconnect  #: Its locks may be resumed.
+        #: No session follows a stop of an embedded node, so its locks are resumed only after an eviction.
+        self.is_embedded = False
         #: True while the node is embedded, and joins its cluster again by itself after a removal.
         self.node_rejoins: Callable[[], bool] = lambda: False
         self._node_runs: Callable[[], bool] | None = None  #: only for an embedded node
@@ -151,7 +152,7 @@ class Dialer(ABC, Generic[S]):
             with contextlib.suppress(VsyncError):  # the first attempt to connect reports it
                 self._socket = "" if self.url else parse(url_of(node)).path
         else:
-            self.moves = False
+            self.is_embedded = True
             self._node_runs = bool
             with contextlib.suppress(AttributeError):  # only a ``vsync.Node`` has these
                 self.node_rejoins, self._node_runs = node._rejoins, node._is_running

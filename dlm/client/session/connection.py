@@ -216,7 +216,9 @@ class Connection(LockDialer[Session]):
         """Note the end of a session."""
         if self.observer is not None:
             self.observer.closed(session)
-        if self.keeper.locks:
+        if self.is_embedded:
+            self.keeper.end_all(session.closed or "daemon_gone")
+        elif self.keeper.locks:
             self.keeper.news(session)
         if session.closed == "daemon_gone" and self.on_state:
             self.watch.states.append(("offline", "daemon_gone"))

@@ -84,7 +84,7 @@ class Session(BaseSession):
             channel.on_unserved = lambda: self.driver.later(lambda: connection.search(self))
         if connection.moves:
             channel.may_leave = lambda: not self.counts and self.keeper.may_leave(self)
-            self.post("watch_keeping", {})
+            self.post("watch_keeping", {"only_tickets": True} if connection.is_embedded else {})
         if self.seed:
             self.post("auto_keep", {"secret": self.seed})
 

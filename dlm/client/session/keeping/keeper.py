@@ -416,7 +416,7 @@ class Keeper(KeptLocks):
 
 
 def _keeps_by_default(session: BaseSession) -> bool:
-    return bool(session.keep_us and (session.phase or session.channel.remote or session.gives_tickets))
+    return session.gives_tickets or bool(session.keep_us and (session.phase or session.channel.remote))
 
 
 _keepers: weakref.WeakValueDictionary[int, Keeper] = weakref.WeakValueDictionary()

@@ -51,7 +51,7 @@ class Keeps:
         before, self._held_since, is_complete = self._held_since, {}, True
         locks, queued = self._keeper.locks, self.batches.queue
         room = MAX_TICKETS_PER_SESSION - len(self.tickets)
-        for record in oldest(session, MAX_KEPT_PER_SESSION) if session.keep_us else ():
+        for record in oldest(session, MAX_KEPT_PER_SESSION) if session.keep_us or session.gives_tickets else ():
             if record.serial in locks or record.keep is False or self._was_refused(record, session):
                 continue
             is_for_ticket = not _wants_keep_time(record, session)
@@ -180,7 +180,7 @@ class Keeps:
         args: dict[str, Any] = {"h": record.serial, "secret": secret}
         if limit := _limit_us(record.keep):
             args["keep_us"] = limit
-        if not wanted_us and record.keep is None and session.root.gives_tickets:
+        if not wanted_us and record.keep is not False and session.root.gives_tickets:
             args["ticket_only"] = True
             self.tickets.add(record.serial)
         else:
@@ -233,12 +233,14 @@ class Keeps:
 
 
 def _wants_keep_time(record: Record, session: BaseSession) -> bool:
+    if session.gives_tickets and not session.keep_us:  # an embedded node
+        return False
     return bool((session.channel.remote or session.phase) if record.keep is None else record.keep)
 
 
 def _wants_ticket(record: Record, session: BaseSession) -> bool:
     """True if a lock should have at least a ticket. That is of use only after a suspension."""
-    return record.keep is None and session.gives_tickets and record.interest is not Interest.NEVER
+    return record.keep is not False and session.gives_tickets and record.interest is not Interest.NEVER
 
 
 def _limit_us(choice: bool | float | None) -> int:

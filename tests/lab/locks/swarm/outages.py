@@ -88,6 +88,7 @@ class Outages(Episodes):
         for _ in range(_PROGRAMS):
             program = world.start(node, remote=are_remote or rng.random() < 0.15)
             program.roams &= rng.random() < 0.5
+            program.client._connection.is_embedded = program.node is not None and program.pid % 5 == 0
             for _ in range(_HOLDERS):
                 self._names += 1
                 space, name = rng.choice(self._plan.spaces), b"long%d" % self._names

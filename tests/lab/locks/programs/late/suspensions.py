@@ -162,6 +162,7 @@ class SuspensionRules(Plugin):
         belief.revived_at = self._incidents.now
         met["resumed late"] += 1
         met["resumed late with only a ticket"] += not story.had_keep_time
+        met["resumed late at an embedded node"] += belief.program.client._connection.is_embedded
         met["resumed late by a remote program"] += belief.program.node is None
         met["resumed late from a restored table"] += self._world.is_restored
         met["resumed late beside a compatible request"] += bool(self._requests.since(belief.name, story.valid_at))
@@ -191,6 +192,7 @@ class SuspensionRules(Plugin):
             "closed": loss.was_closed() or loss.clock_fell_behind(),
             "hold limit": loss.limit_is_over(),
             "taken": loss.was_taken() or taken >= overdue,
+            "embedded node ended": belief.program.client._connection.is_embedded and bool(held._session.closed),
             "table lost": loss.table_was_lost(),
             "not stable": held.fence <= spaces.maybe_unsettled[held.space],
             "options changed": max(spaces.changed[held.space], self._no_keep_time) >= loss.granted,
