@@ -43,7 +43,7 @@ def keep_at_start(
     """
     remembers_cluster = record is not None and StateRecord.decode(record).last_primary.seq > 0
     if stored_keep is None:
-        stored_keep = config.timing.keep if remembers_cluster else 0
+        stored_keep = _agreed_keep(config, record) if record is not None and remembers_cluster else 0
     is_single = len(config.peers) == 1
     # A host that founds a cluster by its seeds has stored a keep time already, but may declare a longer one.
     is_founded_now = is_single and config._stored_peers and not stored_keep
@@ -51,3 +51,9 @@ def keep_at_start(
     if declared_new or remembers_cluster or is_founded_now or keeps_nothing:
         return stored_keep
     return max(stored_keep, config.timing.keep)
+
+
+def _agreed_keep(config: ClusterConfig, record: bytes) -> int:
+    """A command may have changed the setting, and then the configuration file does not count."""
+    nodes = StateRecord.decode(record).node_list
+    return (nodes.settings if nodes is not None and nodes.settings is not None else config).timing.keep

@@ -217,7 +217,7 @@ class Connection(LockDialer[Session]):
         if self.observer is not None:
             self.observer.closed(session)
         if self.is_embedded:
-            self.keeper.end_all(session.closed or "daemon_gone")
+            self.keeper.end_with_node(session.closed or "daemon_gone")
         elif self.keeper.locks:
             self.keeper.news(session)
         if session.closed == "daemon_gone" and self.on_state:

@@ -70,6 +70,7 @@ class Session(BaseSession):
         self.shared: dict[str, Any] = {}  #: what recipes have once for each session
         if connection.moves and connection.keep is None and "auto_keep" in channel.welcome.get("features", ()):
             self.seed = connection.random_bytes(SECRET_BYTES)
+        self.has_only_tickets = connection.is_embedded
         close_in_child(self._forked)
         channel.on_push(SERVICE, self._on_push)
         channel.on_close(self._on_close)

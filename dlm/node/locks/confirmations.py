@@ -121,14 +121,25 @@ class Confirmations:
             return
         keep_us = self._sessions.keep_time(handle)
         self.keeps += bool(keep_us)
-        self._replica.keep.before_reply(keep_us, self._replica.now)
         rid, handle.keep_rid = handle.keep_rid, 0
         if rid:
             result = {"keep_us": keep_us, "generation": self._generation(handle)}
             self.add_watermark(handle, result)
             if rid == BY_NODE:
                 result["h"] = handle.h
-            self.reply_when_stable(handle.session, rid, result)
+            reply = partial(self._confirm_keep, self._replica.outbox.ring, handle.session, rid, result)
+            self._replica.keep.when_stored(keep_us, self._replica.now, reply)
+
+    def _confirm_keep(
+        self, membership: RingId, session: int, rid: int, result: Confirmation, is_stored: bool
+    ) -> None:
+        """After a refusal the table has the lock kept all the same, which can only make others wait longer."""
+        if is_stored and membership == self._replica.outbox.ring:
+            self.reply_when_stable(session, rid, result)
+        elif rid != BY_NODE and is_stored:
+            self._host.refuse(session, rid, "lost", UNCONFIRMED)
+        elif rid != BY_NODE:
+            self._host.refuse(session, rid, "not_supported", "the node cannot write its state directory")
 
     def refuse_keep(self, handle: Handle, code: str = "lost", text: str = "the handle is closed") -> None:
         """Refuse the request to keep this lock, if its client has made one."""

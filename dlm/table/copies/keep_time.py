@@ -7,12 +7,13 @@ that it knows, and reports it in the commit token. It also reports the rest of s
 A node with an empty disk starts with the keep time of its configuration (``vsync.config.new_cluster``).
 
 In a larger cluster, other members can keep locks while this node is away, so it always stores at least the setting.
-The only node of a cluster answers every KEEP itself. It stores a time only while a lock has it (M21).
+The only node of a cluster answers every KEEP itself. It stores a time only while a lock has it (M21). It writes
+in the background then, because a bad disk must not stop its ordinary locks.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 
 import msgpack
 
@@ -41,6 +42,9 @@ class KeepTime:
         self.longest = host.config._former_keep  #: of any handle that may be valid; the state directory has it
         self.least = 0  #: what ``longest`` is even while no lock is kept
         self.review_at = 0  #: until then ``longest`` does not fall: an older KEEP may be under way
+        self._synced = self.longest  #: the disk has at least this, whatever becomes of the unfinished writes
+        self._writes = 0  #: in the background
+        self._waiting: list[tuple[int, Callable[[bool], None]]] = []  #: for the last of those, with a keep time
         self._empty_until = 0  #: kept locks of a lost table may be valid until then
         self._why = ""
 
@@ -75,10 +79,24 @@ class KeepTime:
                 self._host.event("dlm.grants_wait", ms=(self._empty_until - now) // 1000, why=self._why)
         self._store(max(self.longest, self.least, _reported(view)[0]), now)
 
-    def before_reply(self, keep_time: int, now: int) -> None:
-        """The table has applied a KEEP. The host syncs what is stored here before it sends any later reply."""
-        if keep_time > self.longest:
-            self._store(max(keep_time, self.setting), now)  # other keep times then need no write of their own
+    def when_stored(self, keep_time: int, now: int, then: Callable[[bool], None]) -> None:
+        """The table has applied a KEEP. Call ``then`` when a restart would wait for it, or with False."""
+        if keep_time <= self._synced:
+            then(True)
+            return
+        self._waiting.append((keep_time, then))
+        if keep_time > self.longest or not self._writes:
+            self._postpone_review(longest := max(keep_time, self.at_most), now)  # one write serves all times
+            self._write(longest, in_background=True)
+
+    def written(self, has_succeeded: bool) -> None:
+        """A write in the background has ended. Writes end in their order."""
+        self._writes -= 1
+        if not self._writes:
+            self._synced = self.longest if has_succeeded else self._synced
+            waiting, self._waiting = self._waiting, []
+            for keep_time, then in waiting:
+                then(keep_time <= self._synced)
 
     def empty_wait(self, now: int) -> int:
         """Return how long grants still wait because a table has started empty."""
@@ -90,13 +108,22 @@ class KeepTime:
 
     def review(self, in_table: Iterable[int], now: int) -> None:
         """Forget a time that is longer than ``least`` and than those of the locks in the complete table."""
-        self._store(max([self.least, *in_table]), now)
+        self._postpone_review(longest := max([self.least, *in_table]), now)
+        if longest != self.longest:
+            self._write(longest, in_background=not self.least)
 
     def _store(self, longest: int, now: int) -> None:
+        self._postpone_review(longest, now)
+        if longest != self.longest or self._synced < self.least:
+            self._write(longest, in_background=False)
+
+    def _postpone_review(self, longest: int, now: int) -> None:
         self.review_at = max(self._lease.all_over(now) + stretched(longest), self._empty_until)
-        if longest != self.longest:
-            self.longest = longest
-            self._host.store_keep(longest)
+
+    def _write(self, longest: int, in_background: bool) -> None:
+        self.longest, self._synced = longest, min(self._synced, longest) if in_background else longest
+        self._writes += in_background
+        self._host.store_keep(longest, in_background)
 
     def _wait_in(self, view: View, decision: ViewDecision, now: int) -> int:
         """Return how long a member of this primary view waits that does not bring the table along."""

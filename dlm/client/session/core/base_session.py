@@ -95,6 +95,7 @@ class BaseSession:
         self.root = cast(Any, self)
         self.changed = changed  #: a lock has ended, or the lease may have changed
         self.keep_us: int = 0  #: the keep time of the cluster; read it in ``root``, as the next four
+        self.has_only_tickets = False  #: its node is embedded, so no lock gets a keep time
         self.gives_tickets = False  #: default local locks can have a ticket without a keep time
         self.phase = ""  #: ``draining`` or ``stopping`` if the node says so
         self.generation = self.lease()[0]  #: ``on_lost`` has had its turn for locks of earlier generations

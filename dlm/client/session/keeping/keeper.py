@@ -147,6 +147,13 @@ class Keeper(KeptLocks):
         if self.locks or self.releasing:
             self.wake()
 
+    def end_with_node(self, reason: str) -> None:
+        """An embedded node has ended, so no lock can be resumed, not even for its release."""
+        for kept in (*self.locks.copy().values(), *self.releasing.copy()):
+            kept.lose("leaving" if kept.place.over == "leaving" else reason)
+            kept.has_proof = False
+        self.end_all(reason)
+
     async def settle(self, timeout: float = SETTLE_S) -> None:
         """Before the client ends: let moves and releases finish, so that no lock stays parked until it expires."""
         connection, session = self._connection, self._connection.session

@@ -233,7 +233,7 @@ class Keeps:
 
 
 def _wants_keep_time(record: Record, session: BaseSession) -> bool:
-    if session.gives_tickets and not session.keep_us:  # an embedded node
+    if session.has_only_tickets:
         return False
     return bool((session.channel.remote or session.phase) if record.keep is None else record.keep)
 

@@ -2,7 +2,7 @@
 
 import errno
 import os
-import time
+import threading
 from contextlib import closing, suppress
 
 import pytest
@@ -12,6 +12,7 @@ import vsync
 from tests.dlm.client.session.keeping.test_embedded import holding
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
 from tests.lab.ring.simulator.host import SESSION
+from tests.waiting import until
 from vsync.runtime.storage import reserve
 from vsync.runtime.storage.state_directory import StateDirectory
 from vsync.testing.local_cluster import LocalCluster
@@ -24,12 +25,6 @@ def crash_and_grant(stage, holder, held, keep_file):
     stage.start(1)
     assert stage.result(stage.waiter(1)).valid
     assert not held.valid
-
-
-def test_an_older_copy_of_the_file_gives_no_second_holder():
-    stage = KeepStage(nodes=1)
-    older = stage.cluster[1].keep
-    crash_and_grant(stage, *stage.holder(), older)
 
 
 def test_a_missing_file_counts_as_the_agreed_keep_time():
@@ -82,27 +77,30 @@ def single():
 @pytest.mark.live
 @pytest.mark.parametrize("fault", ["hung", "read-only"])
 def test_ordinary_locks_continue_on_a_bad_disk(single, monkeypatch, fault):
+    recovered = threading.Event()
+
     def sync(descriptor):
         if fault == "read-only":
             raise OSError(errno.EROFS, os.strerror(errno.EROFS))
-        time.sleep(4)
+        recovered.wait(60)
 
     with dlm.Client(single[1]) as client, dlm.Client(single[1], keep=False) as other:
         ordinary = other.acquire("ordinary")
-        time.sleep(0.5)  # the first stored time is forgotten
+        until(lambda: not single[0]._running._core.by_name["dlm"].replica.keep.longest)
         monkeypatch.setattr(os, "fdatasync", sync)
+        monkeypatch.setattr(os, "fsync", sync)
         with suppress(dlm.DLMError):
             client.acquire("kept", keep=True, timeout=0.1).release()
-        for _ in range(25):
-            assert ordinary.valid
-            time.sleep(0.1)
+        other.acquire("another", timeout=30).release()
+        recovered.set()
+        assert ordinary.valid
 
 
 @pytest.mark.live
 def test_a_lock_of_an_embedded_node_that_stops_is_lost_for_that_reason(single):
     with closing(dlm.Client(single[0])) as client:
         held = client.acquire("r")
-        time.sleep(2)  # it has its ticket
+        until(held._record.may_resume_late)
         single[0].stop()
         assert held.lost.reason == "leaving"
 

@@ -6,8 +6,9 @@ from dlm.table.copies.keep_time import KeepTime
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
 from tests.mutation import fails_with, reverted
 from vsync.config.new_cluster import keep_at_start
+from vsync.testing import virtual_node
 
-NOT_STORED = reverted(KeepTime.before_reply, "keep_time > self.longest", "False")
+NOT_STORED = reverted(KeepTime.when_stored, "keep_time <= self._synced", "True")
 LONG_S = 3 * (KEEP_S + LEASE_S)
 
 
@@ -23,7 +24,7 @@ def wait_after_crash(stage, held=None):
 def count_writes(stage, monkeypatch):
     host, writes = stage.locks.lockers[1].host, []
     store = host.store_keep
-    monkeypatch.setattr(host, "store_keep", lambda keep: (writes.append(keep), store(keep)))
+    monkeypatch.setattr(host, "store_keep", lambda keep, *more: (writes.append(keep), store(keep, *more)))
     return writes
 
 
@@ -56,6 +57,17 @@ def test_so_does_one_that_a_restart_has_kept():
     stage.start(1)
     assert held.valid
     assert wait_after_crash(stage, held) > LEASE_S + KEEP_S
+
+
+@fails_with(reverted(KeepTime.when_stored, "self._waiting.append((keep_time, then))", "then(True)"))
+def test_a_lock_is_not_kept_until_the_disk_has_the_time(monkeypatch):
+    stage = KeepStage(nodes=1)
+    monkeypatch.setattr(virtual_node, "_SYNC_US", round(LONG_S * 1e6))
+    holder, held = stage.holder(keep=None)
+    stage.cluster.advance(KEEP_S)
+    assert (held.valid, held.kept) == (True, False)
+    stage.call(holder, held.release)
+    assert stage.result(stage.waiter(1)).valid
 
 
 def test_a_second_crash_does_not_shorten_the_wait():
