@@ -133,13 +133,12 @@ class Confirmations:
     def _confirm_keep(
         self, membership: RingId, session: int, rid: int, result: Confirmation, is_stored: bool
     ) -> None:
-        """After a refusal the table has the lock kept all the same, which can only make others wait longer."""
+        """The table has the new ticket even after a failure, so that must not look like a refusal (M13)."""
         if is_stored and membership == self._replica.outbox.ring:
             self.reply_when_stable(session, rid, result)
-        elif rid != BY_NODE and is_stored:
-            self._host.refuse(session, rid, "lost", UNCONFIRMED)
         elif rid != BY_NODE:
-            self._host.refuse(session, rid, "not_supported", "the node cannot write its state directory")
+            text = UNCONFIRMED if is_stored else "the node cannot write its state directory"
+            self._host.refuse(session, rid, "lost", text)
 
     def refuse_keep(self, handle: Handle, code: str = "lost", text: str = "the handle is closed") -> None:
         """Refuse the request to keep this lock, if its client has made one."""

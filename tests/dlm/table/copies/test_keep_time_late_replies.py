@@ -18,7 +18,7 @@ def test_a_stop_waits_for_the_write_that_keeps_its_locks(monkeypatch, leases):
 
 def test_a_failed_write_leaves_the_client_with_the_secret_that_the_table_has(monkeypatch):
     stage = KeepStage(nodes=1, stable=True)
-    holder, held = stage.holder(remote=False, keep=None)
+    _, held = stage.holder(remote=False, keep=None)
     stage.cluster.advance(2)
     node, [lock] = stage.cluster[1], stage.kept(1)
     ticket, secret = lock.kept.ticket, held._record.kept.secret
