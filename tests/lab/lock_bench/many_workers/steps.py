@@ -9,6 +9,7 @@ from functools import partial
 from typing import NamedTuple
 
 import dlm
+from dlm.client.session.keeping.keeps import TICKET_AFTER_US
 from tests.lab.lock_bench.compare.checkout import CheckoutCluster
 from tests.lab.lock_bench.many_workers.programs import NAME, Report, hash_of
 from tests.lab.lock_bench.pairs import sent_by
@@ -50,6 +51,7 @@ class Trial:
     def run(self, keep_s: float, has_restarts: bool) -> Iterator[Cost]:
         """Yield the cost of each step."""
         yield self._measure(START, self._start_all)
+        time.sleep(2 * TICKET_AFTER_US / 1e6)  # the last shards have yet to get their tickets
         yield (idle := self._measure(IDLE, partial(time.sleep, IDLE_KEEPS * keep_s)))
         self._idle_rates = tuple(ms / 1000 / (idle.seconds + QUIET_S) for ms in (idle.daemons_ms, idle.clients_ms))
         changes = []
