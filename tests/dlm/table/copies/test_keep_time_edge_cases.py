@@ -9,8 +9,7 @@ import pytest
 
 import dlm
 import vsync
-from tests.dlm.client.session.keeping.test_embedded import holding
-from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
+from tests.dlm.keeping import KEEP_S, KeepStage
 from tests.lab.ring.simulator.host import SESSION
 from tests.waiting import until
 from vsync.runtime.storage import reserve
@@ -103,24 +102,3 @@ def test_a_lock_of_an_embedded_node_that_stops_is_lost_for_that_reason(single):
         until(held._record.may_resume_late)
         single[0].stop()
         assert held.lost.reason == "leaving"
-
-
-def test_a_pending_release_ends_with_the_embedded_node():
-    stage, program, held = holding()
-    held.value = b"x"
-    stage.cluster.partition({1}, {2, 3})
-    stage.begin(program, held.release)
-    stage.cluster.advance(3 * LEASE_S)
-    stage.stop(1)
-    stage.cluster.advance(20)
-    assert not program.client._connection.keeper.releasing
-
-
-@pytest.mark.parametrize("keep", [None, True])
-def test_an_embedded_lock_gets_a_new_ticket_when_the_keep_time_returns(keep):
-    stage, _, _ = holding(keep)
-    stage.set_keep(0)
-    stage.cluster.advance(1)
-    stage.set_keep(KEEP_S)
-    stage.cluster.advance(20)
-    assert stage.kept()

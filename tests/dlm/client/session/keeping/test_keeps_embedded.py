@@ -3,7 +3,7 @@
 import pytest
 
 from tests.dlm.client.session.keeping.faults import TICKET_S, is_free, partition, stall, takes_and_releases
-from tests.dlm.keeping import LEASE_S, KeepStage
+from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
 
 
 def holding(keep=None):
@@ -49,3 +49,24 @@ def test_a_node_that_fails_leaves_no_lock_suspended():
     stage.crash(1)
     stage.cluster.advance(LEASE_S / 10)
     assert (held.suspended, held.lost.reason) == (False, "daemon_gone")
+
+
+def test_a_pending_release_ends_with_the_embedded_node():
+    stage, program, held = holding()
+    held.value = b"x"
+    stage.cluster.partition({1}, {2, 3})
+    stage.begin(program, held.release)
+    stage.cluster.advance(3 * LEASE_S)
+    stage.stop(1)
+    stage.cluster.advance(20)
+    assert not program.client._connection.keeper.releasing
+
+
+@pytest.mark.parametrize("keep", [None, True])
+def test_an_embedded_lock_gets_a_new_ticket_when_the_keep_time_returns(keep):
+    stage, _, _ = holding(keep)
+    stage.set_keep(0)
+    stage.cluster.advance(1)
+    stage.set_keep(KEEP_S)
+    stage.cluster.advance(20)
+    assert stage.kept()
