@@ -25,7 +25,7 @@ from dlm.table.messages import RESUME, Kind
 from dlm.table.names.history import Held
 
 PAUSE_US = 5_000  #: while too many messages of this node are under way
-WITHDRAWAL_US = 200_000  #: An expired lock waits no longer for the end of its worker's requests.
+WITHDRAWAL_US = 200_000  #: How long an expired lock waits, at most, for the end of its worker's requests.
 RETRY_US = 20_000  #: until the next look at a lock that is about to be parked
 
 

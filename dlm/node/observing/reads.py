@@ -77,7 +77,7 @@ class Reads:
         self._in_trip: Queue = {}
         self._ready: Queue = {}  # their replies wait for all members
         self._untold: Queue = {}  # they have yet to hear that the node has no quorum
-        self._trip: _Trip | None = None  # the one that is under way
+        self._trip: _Trip | None = None  # the one that is in flight
         self._next_trip = _Trip()
         self._applied = self._retry_at = self._membership = 0
         replica.schedule.add(Stage.LOCKS, self, "are_waiting", self._next_deadline, self._run)
@@ -245,7 +245,7 @@ class Reads:
         if queue is self._delayed and not queue:
             self._retry_at = self._replica.now + RETRY_US
         queue[read] = None
-        if queue is not self._before_trip:  # the end of the round trip under way does that
+        if queue is not self._before_trip:  # the end of the round trip in flight does that
             self._replica.schedule.invalidate()
 
     def _make_due(self, queue: Queue) -> None:

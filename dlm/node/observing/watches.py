@@ -8,7 +8,7 @@ Invariants:
 
 * A watch joins its topic only after a ``Read``, so it begins no older than anything that was confirmed before.
 * A difference leaves only when all members have its position, so no failure can undo it.
-* A topic has one difference under way. Changes in the meantime merge into the next, so observers may skip states.
+* A topic has one difference in flight. Changes in the meantime merge into the next, so observers may skip states.
 * When the node loses its quorum or its table, every watch begins again with a ``Read``, and gets all rows.
 """
 

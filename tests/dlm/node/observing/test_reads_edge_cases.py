@@ -1,12 +1,17 @@
 """Edge cases of labels, reads and watches."""
 
+import pytest
+
+from dlm.node.hold_limits import HoldLimits
 from dlm.node.locks import handles
 from dlm.node.observing import reads, watches
 from dlm.protocol import labels
 from dlm.protocol.modes import CR, EX, NL
+from dlm.recipes.labelled import Labelled
 from dlm.table import turn_budget
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
 from tests.lab.ring.frame_faults import MESSAGE_FRAMES, TYPE_AT
+from tests.mutation import fails_with, reverted
 from vsync.wire.frames import FrameType
 
 MANY = 3 * turn_budget.TURN_BUDGET
@@ -232,3 +237,29 @@ def test_a_registration_does_not_go_on_unseen_at_a_daemon_of_0_7_0(monkeypatch):
     stage.cluster.advance(KEEP_S / 2)
     is_held = [lock.key[0] for lock in stage.kept()] == [2]
     assert stage.call(reader, reader.client.registry("w").members) == {me.id: "data"} or not is_held
+
+
+@fails_with(reverted(HoldLimits.run, "now < due + WITHDRAWAL_US", "True"))
+def test_repeated_requests_for_a_shard_do_not_prolong_a_hold_limit():
+    stage = KeepStage(stable=True)
+    owner, client = Raw(stage, 2), Raw(stage, 1)
+    shard = {"name": b"s/shards/permits", "mode": EX, "permits": 1, "label": "x"}
+    owner.call("lock", h=1, **shard)
+    client.call("lock", h=1, name=b"s/shards", mode=CR, label="x", max_hold_us=50_000)
+    for h in range(2, 300):
+        client.ask("lock", h=h, **shard)
+        stage.cluster.advance(0.002)
+    assert {"h": 1, "reason": "max_hold"} in client.pushes
+
+
+@fails_with(reverted(Labelled.take, "limit == _pause_in(session)", "True"))
+def test_a_registration_that_begins_before_the_quorum_has_the_pause_of_the_cluster():
+    stage = KeepStage(keep_s=3 * LEASE_S, stable=True)
+    stage.crash(1, 2, 3)
+    stage.cluster.restart(1)
+    worker = stage.program(1)
+    call = stage.begin(worker, worker.client.registry("w").register().__aenter__)
+    stage.cluster.advance(LEASE_S)
+    stage.start(2, 3)
+    (record,) = stage.result(call)._registered.renewer._records
+    assert record.limit.us == pytest.approx(6e6 * LEASE_S)

@@ -70,3 +70,9 @@ def test_an_embedded_lock_gets_a_new_ticket_when_the_keep_time_returns(keep):
     stage.set_keep(KEEP_S)
     stage.cluster.advance(20)
     assert stage.kept()
+
+
+def test_a_lock_with_keep_false_does_not_return():
+    stage, program, held = holding(keep=False)
+    stall(stage)()
+    assert stage.call(program, held.wait_valid).reason == "evicted"
